@@ -100,8 +100,8 @@ impl Server {
         Ok(())
     }
 
-    /// The alarm that this member has to raise or clear. A NOSPACE alarm names the member with the
-    /// smallest quota. A learner that serves no clients never raises it.
+    /// The alarm that this member has to raise or clear now, if any. A NOSPACE alarm names the
+    /// member with the smallest quota. Learners other than replicas never raise NOSPACE.
     fn alarm_due(&self, has_refused: bool) -> Option<(AlarmAction, Alarm)> {
         let (status, level) = (self.handle().status(), self.handle().space().level());
         let member = level.limit.peer.unwrap_or(status.node_id).get();

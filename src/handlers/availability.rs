@@ -133,8 +133,8 @@ impl Server {
         self.require_leader()
     }
 
-    /// Drains the calls of `member` before it is removed. The leader ignores a removed member, so
-    /// its in-flight calls would otherwise time out.
+    /// Lets the in-flight calls at `member` finish before that member is removed. They would time
+    /// out afterwards, because the leader ignores a removed member.
     pub(crate) async fn drain(&self, member: NodeId) {
         let drained = async {
             if member == self.handle.status().node_id {
@@ -160,8 +160,8 @@ impl Server {
     }
 
     /// Rejects a request if this member knows no leader. During startup and shutdown the error is
-    /// `NotReady` instead of `NoLeader`, which would make a client give up its watch although the
-    /// cluster may have a leader.
+    /// `NotReady`, because the cluster may well have a leader. `NoLeader` would make a client give
+    /// up its watch.
     pub fn require_leader(&self) -> Result<(), Error> {
         let status = self.handle.status();
         match status.leader {

@@ -50,7 +50,7 @@ struct Periodic {
 }
 
 impl Periodic {
-    /// `period` must be at least one second.
+    /// Creates a schedule that retains `period` of history. `period` must be at least one second.
     fn new(period: Duration) -> Self {
         let sample_interval = period.min(PERIODIC_INTERVAL_MAX) / SAMPLES_PER_INTERVAL;
         let samples_max = period.as_nanos() / sample_interval.as_nanos();
@@ -76,7 +76,7 @@ impl Schedule {
         }
     }
 
-    /// The time from recording a revision to deciding whether to compact.
+    /// The time between two checks of whether a compaction is due.
     fn interval(&self) -> Duration {
         match self {
             Self::Periodic(periodic) => periodic.sample_interval,
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_period_is_also_the_interval_of_compactions() {
+    fn compaction_runs_once_per_retention_period_when_the_period_is_short() {
         let compactions = compactions(Retention::Period(Duration::from_mins(20)), 90);
         assert_eq!(compactions, [(20, 1), (40, 19), (60, 39), (80, 59)]);
     }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_compaction_is_due_again_after_one_sample() {
+    fn failed_compaction_stays_due_until_it_succeeds() {
         let mut schedule = Schedule::new(Retention::Period(Duration::from_hours(1)));
         let mut now = Duration::ZERO;
         let mut first_due = None;

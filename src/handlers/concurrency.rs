@@ -47,13 +47,13 @@ const SESSION_TTL_S: i64 = 60;
 pub(super) struct Place {
     /// The prefix of all keys in the queue: `<name>/`.
     pub(super) prefix: Bytes,
-    /// The key, whose name contains the lease.
+    /// The client's key in the wait queue: `<name>/<lease>`.
     pub(super) key: Bytes,
     /// The creation revision of the key.
     pub(super) created: i64,
 }
 
-/// A place in the queue, and the revision at which a particular call wrote its key.
+/// A client's place in a wait queue, and the revision at which one call wrote the place's key.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub(super) place: Place,
@@ -86,7 +86,7 @@ impl Claim {
 /// The result of [`Server::take_place`].
 pub(super) struct Taken {
     pub(super) place: Place,
-    /// The revision of the store when the place was created or found.
+    /// The store's revision when the client's key in the wait queue was created or found.
     pub(super) revision: i64,
     /// The guard to hold while the client waits. None if the client is already the owner.
     pub(super) waiting: Option<Waiting>,
@@ -226,7 +226,8 @@ impl Server {
         self.delete_abandoned_keys().await;
     }
 
-    /// Returns a guard that has the key of `claim` deleted if the waiting call is cancelled.
+    /// Returns a guard for a waiting call. If the call is cancelled, the guard queues the key of
+    /// `claim` for deletion.
     pub(super) fn waiting(&self, claim: Claim) -> Waiting {
         Waiting { claim: Some(claim), abandoned: self.abandoned.clone() }
     }
@@ -304,9 +305,9 @@ impl Server {
         }
     }
 
-    /// Whether `place` is known to have been first in the queue since its creation. No cancelled
-    /// call deletes such a key, so a retry need not rewrite it. Skipping that write keeps the
-    /// store's revision the same as etcd's would be.
+    /// Whether the key of `place` is known to have been first in the wait queue since its creation.
+    /// If so, a retried call need not rewrite the key, because cancelled calls never delete it.
+    /// Skipping the write keeps the store's revision the same as in etcd.
     async fn never_waited(&self, caller: &Caller, place: &Place) -> bool {
         let at_creation = RangeRequest { revision: place.created, ..first_created(&place.prefix) };
         let first = self.read_key(caller, at_creation).await;
@@ -338,7 +339,7 @@ impl Server {
             for key in [&before.key, &place.key] {
                 self.create_watch(caller, &mut watch, watching(key, 0)).await;
             }
-            // Read both keys again, because the watches miss deletions from before their creation.
+            // Read both keys again: either may have been deleted before its watch was created.
             let gone = self.read_key(caller, only(&before.key)).await?;
             let gone = gone.is_none_or(|kv| kv.create_revision != before.create_revision);
             if !gone && self.held_at(caller, place).await?.is_some() {
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn prefix_end_follows_all_keys_with_the_prefix() {
+    fn prefix_end_sorts_after_all_keys_with_the_prefix() {
         assert_eq!(prefix_end(b"a/"), "a0");
         assert_eq!(prefix_end(b"a\xff\xff"), "b");
         assert_eq!(prefix_end(b"\xff"), "\0");

@@ -143,8 +143,8 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Waits for the next value, and returns the revision at which it was read and the leader's
-    /// key.
+    /// Waits for a new election leader or a newly proclaimed value. Returns the revision and the
+    /// leader's key-value pair.
     ///
     /// # Errors
     ///
@@ -252,7 +252,7 @@ mod tests {
     use crate::node::{Applied, Event, Handle, ReplyChannels};
     use crate::raft::{Index, Term};
 
-    /// A member with lease 1, whose proposals the test applies.
+    /// A fake member whose store has lease 1. The test applies the member's proposals by hand.
     struct Member {
         machine: Arc<RwLock<Machine>>,
         requests: mpsc::Receiver<Event<ReplyChannels>>,
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn abandoned_keys_are_deleted_concurrently() {
+    async fn keys_of_cancelled_campaigns_are_deleted_concurrently() {
         const TIMEOUT: Duration = Duration::from_mins(1);
         let Member { mut requests, server, .. } = Member::new();
         for created in 1..=3 {

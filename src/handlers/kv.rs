@@ -15,8 +15,8 @@ use crate::node::Applied;
 use super::read::Reader;
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// How often, and how many times at most, a physical compaction checks whether the compacted
-/// history has been freed.
+/// A physical compaction polls until the compacted history is freed. These are the poll interval
+/// and the maximum number of polls.
 const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SWEEP_POLLS_MAX: usize = 1000;
 

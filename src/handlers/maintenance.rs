@@ -26,7 +26,7 @@ pub struct MemberStatus {
     pub applied: Index,
     /// The revision of its store.
     pub revision: i64,
-    /// The size of its store in memory, in bytes.
+    /// The size of the member's store in memory, in bytes.
     pub size_bytes: u64,
     /// The size that counts towards the quota, in bytes. It includes history that is not compacted.
     pub size_in_use_bytes: u64,
@@ -55,8 +55,9 @@ const HASHES_KEPT_MAX: usize = 10;
 pub(super) struct KeptHashes(Arc<Mutex<VecDeque<StoreHash>>>);
 
 impl KeptHashes {
-    /// Returns the cached hash if the store has since been compacted to exactly the hashed
-    /// revision, and otherwise `computed`. Caches the result.
+    /// Chooses the hash to send to the client, and caches it. This is normally `computed`. If the
+    /// store has since been compacted to exactly the hashed revision, it is the earlier cached
+    /// hash.
     fn answer(&self, computed: StoreHash) -> StoreHash {
         let mut kept = self.0.locked();
         let at = kept.iter().position(|hash| hash.hash_revision == computed.hash_revision);
@@ -111,8 +112,8 @@ impl Server {
             tokio::task::yield_now().await;
         }
         let mut hash = scan.finish();
-        // Never return 0, the checksum of an empty store: clients would treat it as a missing
-        // field.
+        // Return 1 in place of 0, which is the hash of an empty store. Clients would treat 0 as a
+        // missing field.
         hash.hash = hash.hash.max(1);
         Ok(if revision > 0 { self.hashes.answer(hash) } else { hash })
     }

@@ -368,14 +368,15 @@ fn too_few_started(
         | Change::Rejoin { .. }
         | Change::Publish { .. } => {}
     }
-    // A learner that is being promoted has replied to the leader, so it was started.
+    // Count a learner that is being promoted as started, since it has replied to the leader.
     let is_there = |id: &&NodeId| promoted == Some(**id) || is_started(**id);
     voters.iter().filter(is_there).count() < voters.len() / 2 + 1
 }
 
-/// The members of `config` that have lost their data without the cluster noticing. Such a member
-/// has a different data directory than `met` records, but has never rejoined. A directory id shows
-/// this, because it contains a counter that each rejoin raises.
+/// The members of `config` that have lost their data without the cluster noticing.
+///
+/// `met` holds each member's earlier data directory id. A member is listed if that id has changed
+/// without a rejoin. Rejoins are recognisable, because each raises a counter within the id.
 fn emptied_since(
     met: &BTreeMap<NodeId, DirectoryId>,
     config: &Configuration,
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn emptied_since_lists_only_members_that_lost_data_without_rejoining() {
+    fn data_loss_is_reported_only_for_members_that_have_not_rejoined() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let removed = [id(5)].into();
         let config = Configuration { removed, ..Configuration::of_voters([1, 2, 3, 4].map(id)) };

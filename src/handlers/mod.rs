@@ -106,9 +106,9 @@ pub struct ConnectionId(pub usize);
 /// How recent the data of a read has to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// The state that this member has applied, which may be stale.
+    /// The read sees the state that this member has applied, which may be stale.
     Serializable,
-    /// All writes that were acknowledged before the read began (Raft §6.4).
+    /// The read sees all writes that were acknowledged before it began (Raft §6.4).
     Linearizable,
 }
 

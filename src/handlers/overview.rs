@@ -80,7 +80,7 @@ pub struct MemberView {
     pub member: Member,
     /// Its last report.
     pub report: Option<Arc<MemberReport>>,
-    /// The recent load that its clients cause.
+    /// The recent load that the member's clients cause.
     pub load: LoadHistory,
     /// How long the member has failed to report, and why. None while it reports.
     pub silent: Option<(Duration, String)>,
@@ -328,8 +328,8 @@ impl Overview {
         }
     }
 
-    /// The members to show. A member that is waiting for its data knows no configuration that
-    /// contains it, so it also lists itself and the peers that it connects to.
+    /// The members to show. While this member waits for its data, it may be missing from its own
+    /// configuration. It is then added to the list, with the peers that it connects to.
     fn members(&self) -> Vec<Member> {
         let (status, mut members) = (self.0.handle.status(), self.0.handle.members());
         let is_listed = |members: &[Member], id| members.iter().any(|member| member.id == id);
@@ -368,7 +368,7 @@ impl Overview {
 
     async fn call(&self, id: NodeId) {
         let lost = || self.contacts().into_iter().find(|peer| peer.id == id && !peer.reached);
-        // Without subscribers, skip an unreachable member: nobody would read the connection error.
+        // Do not call an unreachable member if no subscriber would see the connection error.
         let result = if self.0.views.receiver_count() == 0 && lost().is_some() {
             Err("not connected".to_owned())
         } else {
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn last_report_is_kept_without_subscribers() {
+    async fn overview_records_member_reports_even_without_subscribers() {
         let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
         let others = Others { local: local.clone(), second_lives: Arc::clone(&second_lives) };
         let overview = Overview::new(local, Arc::new(others));
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn overview_keeps_the_events_and_the_outage_of_a_restarted_peer() {
+    async fn overview_remembers_past_events_and_the_outage_after_a_peer_restarts() {
         let report = |times: &[u64]| {
             let event = |&at_ms| TimelineEvent { at_ms, term: Term(1), text: String::new() };
             MemberReport { events: times.iter().map(event).collect(), ..handle().report() }
@@ -572,7 +572,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dead_member_is_shown_as_silent_within_a_second() {
-        /// The number of repetitions, needed because simultaneous timers fire in random order.
+        /// Repeat the test this often, because simultaneous timers fire in random order.
         const DEATHS: usize = 16;
         let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
         let others = Others { local: local.clone(), second_lives: Arc::clone(&second_lives) };

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn state_is_shared_while_it_is_held_and_removed_later() {
+    fn connection_state_is_kept_only_while_it_is_in_use() {
         let states = PerConnection::new();
         let held = states.get_or(Some(ConnectionId(0)), || 7);
         for id in 1..100 {

@@ -29,7 +29,7 @@ pub struct RangeStream {
     limited: bool,
     chunk_keys: usize,
     streamed_keys: i64,
-    /// The revision of the store at the first chunk, for the header.
+    /// The store's revision when the first chunk was read. It goes into the response header.
     header: Option<i64>,
     ended: bool,
 }

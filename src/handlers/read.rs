@@ -16,7 +16,7 @@ use super::{ConnectionId, Error};
 /// microseconds.
 pub const STEP_KEYS: usize = 512;
 
-/// A read in steps, which collects its results.
+/// A read of the store that runs in several short steps, and accumulates its results.
 trait Scan: Sized + Send + 'static {
     type StepError: Into<Error>;
     type Collected: Send + 'static;
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn responses_that_together_exceed_the_budget_take_turns() {
+    async fn concurrent_reads_succeed_when_their_total_size_exceeds_the_memory_budget() {
         let node = Node::new();
         node.fill(3000, 1024);
         let reader = node.reader();
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answer_larger_than_its_estimate_grows_its_reservation() {
+    async fn memory_reservation_grows_when_a_response_exceeds_its_estimate() {
         // With 100 keys the answer is `Ready`, and with 600 it is `Pending`.
         for keys in [100, 600] {
             let node = Node::new();

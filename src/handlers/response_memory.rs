@@ -46,9 +46,9 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// shorter than [`RESERVE_TIMEOUT`], so the memory is freed before waiting responses time out.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a stalled response may keep its memory and pin history if its connection is still
-/// delivering bytes. The limit is long, because those bytes may be buffered parts of this response.
-/// It is finite, because the client may be reading only other calls.
+/// How long a stalled response may keep its memory and block compaction while its client still
+/// reads from the connection. The limit is long, because the client may be reading buffered parts
+/// of this response. A limit is needed, because the client may be reading only other responses.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The interval between checks for stalled responses.
@@ -119,7 +119,7 @@ enum Size {
 pub struct Reservation {
     of_total: OwnedSemaphorePermit,
     of_connection: OwnedSemaphorePermit,
-    /// Keeps the budget alive, so that the next response on the connection shares it.
+    /// Keeps the connection's memory budget alive, so that its next response uses the same budget.
     connection: Arc<Budget>,
 }
 
@@ -296,7 +296,7 @@ mod tests {
         ConnectionId(port)
     }
 
-    /// Whether `reservation` has to wait.
+    /// Whether the future `reservation` blocks waiting for free memory.
     async fn waits(reservation: impl Future<Output = Result<Reservation, Error>>) -> bool {
         let mut reservation = pin!(reservation);
         poll_fn(|cx| Poll::Ready(reservation.as_mut().poll(cx).is_pending())).await
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn medium_responses_borrow_from_large_budget() {
+    async fn medium_responses_may_use_the_memory_budget_of_large_responses() {
         let memory = memory();
         let (all, most) = (memory.available_bytes(), memory.shared.medium_bytes_max);
         let medium = |port| memory.reserve(Some(client(port)), most);
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connection_is_limited_to_its_share() {
+    async fn connection_is_limited_to_its_share_of_response_memory() {
         let memory = memory();
         let most = memory.bytes_max();
         let first = memory.reserve(Some(client(1)), 1 << 20).await.expect("enough memory");

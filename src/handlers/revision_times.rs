@@ -48,7 +48,8 @@ impl RevisionTimes {
             .map(|sample| sample.revision)
     }
 
-    /// A time by which `revision` existed. None if `revision` is outside the sampled range.
+    /// The time of the first sample in which the store had reached `revision`. None if `revision`
+    /// is outside the sampled range.
     pub(crate) fn time_of(&self, revision: i64) -> Option<u64> {
         let samples = self.0.locked();
         let place = samples.partition_point(|sample| sample.revision < revision);
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_never_maps_to_a_later_revision() {
+    fn time_maps_to_the_last_revision_sampled_by_then() {
         let times = RevisionTimes::default();
         for (at_ms, revision) in [(1000, 5), (2000, 5), (3000, 9)] {
             times.note(at_ms, revision);

@@ -47,7 +47,7 @@ impl Server {
         Ok(changes)
     }
 
-    /// The largest prefixes and their sizes, formatted for a log line.
+    /// The key prefixes that use the most space, with their sizes, formatted for a log line.
     pub(super) async fn largest_prefixes(&self) -> Option<String> {
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let mut prefixes = Prefixes::default();

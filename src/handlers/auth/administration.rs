@@ -18,8 +18,8 @@ const SECRET_BYTES: usize = 32;
 /// changes while the password is being verified.
 const LOGIN_TRIES: usize = 8;
 
-/// The longest name of an unknown user whose login is queued. With a longer name the login fails at
-/// once, because thousands of logins may be queued, and each keeps its name in memory.
+/// A login of an unknown user fails at once if the name is longer than this. This bounds memory,
+/// because thousands of logins may be queued, and each holds its name.
 const WAITING_NAME_BYTES_MAX: usize = 1024;
 
 /// A password as the client sent it.

@@ -84,7 +84,7 @@ impl Keys {
 enum Form {
     /// DER, as TLS uses it.
     Tls,
-    /// Two fixed-length numbers, concatenated, as a JWT uses them.
+    /// The JWT form: the signature's two numbers, each of fixed length, concatenated.
     Token,
 }
 

@@ -91,7 +91,7 @@ impl Caller {
     }
 }
 
-/// The auth revision at which a read was authorized.
+/// Proof that a read was authorized. It records the auth revision at the time of the check.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "call `ensure_still_permitted` after the read: permissions may change during it"]
 pub struct ReadPermit {
@@ -102,7 +102,8 @@ pub struct ReadPermit {
 /// The user who created a watch. The watch ends if this user loses permission to read its keys.
 #[derive(Clone, Debug, Default)]
 pub struct WatchOwner {
-    /// None if the watch was created without a certificate while authentication was off.
+    /// The user's name. None if the watch was created while authentication was off, by a client
+    /// without a certificate.
     user: Option<Arc<str>>,
 }
 
@@ -168,8 +169,9 @@ impl Server {
         };
         let before = self.handle.auth().revision();
         let revision = match self.principal(caller, check).await? {
-            // Use the store's auth revision if it is newer than the identity's. Some kinds of
-            // access accept an older identity, whose permit would otherwise be stale at once.
+            // Give the permit the newer of two auth revisions: the store's and the identity's. Some
+            // calls accept an identity with an old revision, and a permit with that revision would
+            // be stale at once.
             Principal::Client(identity) if identity.revision > 0 => {
                 Some(identity.revision).max(before)
             }
@@ -295,7 +297,8 @@ impl Server {
                 unverified.map(|claims| (auth.secret().clone(), auth.credential(&claims.user)));
             (principal, checked, keys)
         });
-        // The result of the check is not revealed before the token is verified.
+        // Verify the token before returning the result of the permission check, so that a forged
+        // token reveals nothing.
         let mut verified = None;
         if let (Some(claims), Some((secret, credential))) = (claims, keys) {
             let credential = credential.ok_or(Error::InvalidToken)?;
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn internal_commands_are_marked_before_auth_is_enabled() {
+    async fn internal_command_is_attributed_to_the_member_even_while_auth_is_off() {
         let server = server();
         let command = || Command::Compact(CompactionRequest { revision: 1 });
         let envelope = server.attributed(&Caller::member(), command()).await.expect("permitted");
@@ -336,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_names_the_owner_of_a_watch_before_authentication_is_on() {
+    async fn certificate_user_owns_a_watch_created_while_authentication_is_off() {
         let caller = Caller::new(None, Credentials::Certificate("ann".into()));
         let keys = KeySet::One(Arc::from(*b"a"));
         let owner = server().watch_owner(&caller, &keys).await.expect("permitted");

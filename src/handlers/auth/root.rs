@@ -15,8 +15,9 @@ use crate::kv::{self, AuthRequest, ROOT, Store};
 use super::super::{Error, Server};
 use super::Caller;
 
-/// The auth revision once the root user and role are created and the role is granted. Turning
-/// authentication off raises the revision further, so such a cluster never counts as new again.
+/// The auth revision after creating the root user and role, and granting the role. A cluster with a
+/// higher auth revision does not count as new. This includes any cluster in which authentication
+/// was turned off again.
 const PREPARED_REVISION: u64 = 4;
 const CLIENT_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -23,7 +23,8 @@ use super::token_lifetime::Renewals;
 /// The format version, which is the first byte of a token's signed part.
 const VERSION: u8 = 1;
 
-/// The length of version, expiry and credential, which precede the user's name.
+/// The length of a token's fixed fields: format version, expiry time and password revision. The
+/// user's name follows them.
 const HEAD_BYTES: usize = 17;
 
 /// The maximum length of a valid token. Real user names need far less.

@@ -12,14 +12,15 @@ use super::claims::Signature;
 /// Maximum number of renewed tokens. Further tokens keep the expiry time they were issued with.
 const TOKENS_MAX: usize = 16 * 1024;
 
-/// The format byte at the start of saved renewals. Each token's signature and expiry time follow.
+/// The format version, which is the first byte of the saved token renewals. The signature and
+/// expiry time of each token follow it.
 const FORMAT: u8 = 1;
 
 /// The times of expiry of renewed tokens.
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     until_ms: BTreeMap<Signature, u64>,
-    /// The same tokens, ordered by expiry.
+    /// The tokens of `until_ms`, ordered by expiry time.
     by_time: BTreeSet<(u64, Signature)>,
 }
 
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn use_never_shortens_a_tokens_life() {
+    fn using_a_token_never_shortens_its_lifetime() {
         let mut renewals = Renewals::default();
         let far_ms = 10 * TTL_MS;
         assert!(renewals.renew(token(1), far_ms, 1, TTL_MS), "the issuer's clock is ahead");

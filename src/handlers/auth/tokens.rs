@@ -14,7 +14,7 @@ use super::signed_tokens::{self, SignedTokens};
 /// Issues and verifies tokens.
 #[derive(Debug)]
 pub enum Tokens {
-    /// Signed with the cluster's secret.
+    /// Tokens that are signed with the cluster's secret.
     Signed(SignedTokens),
     /// JSON Web Tokens, signed with the operator's keys.
     Jwt(Box<Jwt>),
@@ -58,9 +58,10 @@ impl Tokens {
         }
     }
 
-    /// Restores the renewals that an earlier process has `saved`, and returns a function that
-    /// serializes the current renewals. That function returns None once `self` is dropped. Only the
-    /// cluster's own tokens have renewals: for other kinds, there is no function.
+    /// Restores the extended token expiry times that an earlier process has `saved`.
+    ///
+    /// Returns a function that serializes the current expiry times, as long as `self` exists.
+    /// Returns `None` unless the tokens are [`Self::Signed`], since only those are extended.
     pub(crate) fn resume(&self, saved: &[u8]) -> Option<impl Fn() -> Option<Vec<u8>> + use<>> {
         let Self::Signed(tokens) = self else { return None };
         Some(tokens.resume(saved, SystemTime::now()))

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_client_delays_only_itself() {
+    fn client_with_many_queued_jobs_does_not_starve_other_clients() {
         let mut turns = turns(&[(1, "a1"), (1, "a2"), (1, "a3"), (2, "b1")]);
         assert_eq!(turns.take(), Some("a1"));
         turns.add(Some(address(3)), "c1");

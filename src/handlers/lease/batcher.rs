@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn independent_requests_share_batches_and_none_waits_long() {
+    async fn concurrent_lease_requests_are_batched_with_a_bounded_delay() {
         let (queue, batches) = start();
         let client = async |number: u64| {
             sleep(Duration::from_millis(number / 5)).await;

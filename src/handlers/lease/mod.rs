@@ -47,7 +47,7 @@ pub(crate) fn lease_ttl_min_s(election_timeout_max_ms: u64) -> i64 {
 pub struct LeaseDetails {
     /// The revision of the store.
     pub revision: i64,
-    /// None if the lease does not exist.
+    /// The lease's granted and remaining time. None if the lease does not exist.
     pub time: Option<LeaseTime>,
     /// The keys in order, if they were requested.
     pub keys: Vec<Bytes>,
@@ -209,8 +209,8 @@ impl Server {
         }
     }
 
-    /// Measures the keys of `lease` that are greater than `after`. Fails as soon as their size
-    /// exceeds the response size limit.
+    /// Computes the total size of the keys of `lease` that sort after the key `after`. Fails as
+    /// soon as the size exceeds the response size limit.
     async fn measure_lease_keys(
         &self,
         reader: &Reader<'_>,

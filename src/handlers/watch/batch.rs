@@ -23,7 +23,8 @@ impl<'a> Batch<'a> {
         Self { wanted, kinds, events }
     }
 
-    /// Whether a watch that wants these events and kinds can share this batch.
+    /// Whether this batch can be reused for a watch that matches the events `wanted` and filters
+    /// them by `kinds`.
     pub(super) fn suits(&self, wanted: &[Match<'_>], kinds: Kinds) -> bool {
         self.kinds == kinds
             && self.wanted.len() == wanted.len()

@@ -28,7 +28,7 @@ const STREAMS_MAX: usize = 1 << 17;
 /// How often the hub checks whether the member is stopping, has halted, or knows no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Replaces [`POLL_INTERVAL`] while no stream is open.
+/// The poll interval while no watch stream is open, in place of [`POLL_INTERVAL`].
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delivers new events to the synced watches of one member. Clones share the state.
@@ -40,7 +40,7 @@ pub struct Hub {
 struct Shared {
     source: ChangeFeed,
     state: Mutex<State>,
-    /// Wakes the task when a watch is synced, and when the first stream opens.
+    /// Wakes the event delivery task when a watch becomes synced, or the first stream opens.
     joined: Notify,
     /// The memory of all watches, synced or not.
     memory: WatchMemory,
@@ -153,7 +153,8 @@ impl Hub {
         }
     }
 
-    /// Delivers the events of some new revisions. True if there may be more.
+    /// Delivers the next batch of new revisions to the synced watches. Returns true if more
+    /// revisions may be waiting.
     pub fn step(&self) -> bool {
         self.shared.state.locked().synced.step(&self.shared.source)
     }
@@ -169,7 +170,7 @@ impl Hub {
         self.shared.source.readers.hold(reader)
     }
 
-    /// Unpins the history of the readers whose deadline has passed at `now`.
+    /// Allows compaction of the history held by revision readers that have expired by `now`.
     pub(super) fn release_history(&self, now: Instant) {
         self.shared.source.readers.release(now);
     }
@@ -198,7 +199,7 @@ impl Hub {
         state.synced.end_denied(self.handle(), delivered);
         state.stopped = state.is_stopping;
         if ends_all.is_none() && !leaderless {
-            // No stream has to end, so skip the scan over what may be very many streams.
+            // Skip the scan of all streams, since none has to end and there may be very many.
             return;
         }
         state.synced.streams.retain(|_, stream| match end(stream) {

@@ -16,19 +16,20 @@ use crate::handlers::per_connection::PerConnection;
 use crate::kv::KeySet;
 use crate::net::budget::{self, FairBudget};
 
-/// The most memory for queued events that connections may use first come, first served. Beyond
-/// that, each connection is limited to its share of a reserve.
+/// Connections may use at most this much memory for queued events on a first-come, first-served
+/// basis. Beyond that, each connection is limited to its share of an additional reserve.
 const WAITING_COMMON_BYTES: usize = 128 << 20;
 
-/// The memory of a watch without its keys. Half is for the watch and its entries in the maps of its
-/// stream and the hub; the rest is for items that may be queued for it.
+/// The memory reserved for each watch, not counting its keys. Half covers the watch and its map
+/// entries. The other half covers items that may be queued for the watch.
 const WATCH_BYTES: usize = 512;
 
 /// The memory charged for a watch that the member has ended. Its id stays in use until the client
 /// cancels the watch.
 const ENDED_BYTES: u32 = 64;
 
-/// Queued events up to this size are not charged. The stream itself takes about as much memory.
+/// Queued events up to this total size need no memory reservation, because the stream itself takes
+/// about as much memory.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
 
 /// The memory of all watches of a member. Clones share the budgets.
@@ -44,7 +45,7 @@ struct Shared {
     connections: PerConnection<Share>,
 }
 
-/// One connection's part of each budget.
+/// One connection's share of the two memory budgets: for watches, and for queued events.
 #[derive(Debug)]
 pub(super) struct Share {
     memory: WatchMemory,
@@ -75,8 +76,8 @@ impl WatchMemory {
         }))
     }
 
-    /// The share of the connection `client`. Without a connection, the caller gets a separate
-    /// share.
+    /// Returns the part of the watch memory that belongs to the connection `client`. If `client` is
+    /// `None`, creates a share that nobody else uses.
     pub(super) fn share(&self, client: Option<ConnectionId>) -> Arc<Share> {
         let (watches, waiting) = Default::default();
         self.0.connections.get_or(client, || Share { memory: self.clone(), watches, waiting })
@@ -109,8 +110,8 @@ impl Share {
         Some(Held { share: Arc::clone(self), bytes, is_watch: true })
     }
 
-    /// Reserves memory for the id of a watch that the member ends. This always fits, since the
-    /// watch reserved more.
+    /// Reserves memory to remember the id of a watch that the server ends. The budget is not
+    /// checked, because the ending watch frees a larger reservation.
     pub(super) fn hold_id(self: &Arc<Self>) -> Held {
         self.memory.0.watches.take_unchecked(&self.watches, ENDED_BYTES as usize);
         Held { share: Arc::clone(self), bytes: ENDED_BYTES, is_watch: false }
@@ -123,8 +124,8 @@ impl Share {
         if has_room { bytes } else { bytes.min(SMALL_BYTES) }
     }
 
-    /// Charges `bytes` that are queued for a client. Returns false, and charges nothing, if the
-    /// budget is exhausted.
+    /// Reserves `bytes` of memory for events that are queued for a client. Returns false, and
+    /// reserves nothing, if the budget is exhausted.
     pub(super) fn take_waiting(&self, bytes: usize) -> bool {
         self.memory.0.waiting.take(&self.waiting, bytes).is_ok()
     }
@@ -134,7 +135,7 @@ impl Share {
         self.memory.0.waiting.release(&self.waiting, bytes);
     }
 
-    /// Charges `frame` to the connection until it is written to the client's socket and freed.
+    /// Counts `frame` against the connection's memory budget until it is sent and freed.
     pub(super) fn counted(self: &Arc<Self>, frame: Vec<u8>) -> Bytes {
         if frame.len() <= SMALL_BYTES || !self.take_waiting(frame.len()) {
             return frame.into();
@@ -143,7 +144,7 @@ impl Share {
     }
 }
 
-/// An outgoing frame that releases its charge when dropped.
+/// An outgoing frame that releases its reserved memory when dropped.
 struct Counted {
     frame: Vec<u8>,
     share: Arc<Share>,
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_is_charged_for_its_key_until_it_ends() {
+    fn watch_key_counts_against_watch_memory_until_the_watch_ends() {
         let memory = memory();
         let (share, long) = (memory.share(None), keys(1 << 20));
         let mut all: Vec<Held> = std::iter::from_fn(|| share.hold(&long)).take(1000).collect();
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn large_frame_is_charged_until_it_is_freed() {
+    fn large_frame_counts_against_watch_memory_until_it_is_freed() {
         let memory = memory();
         let share = memory.share(None);
         let waiting = || memory.0.waiting.used_bytes();

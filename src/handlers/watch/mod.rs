@@ -65,9 +65,11 @@ pub const NO_WATCH: i64 = -1;
 /// Limits on stream queues, on history reads, and on the memory of all watches.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchLimits {
-    /// The number of events at which a queue is full. It also limits the events of one revision.
+    /// The number of events at which a stream's queue is full. A revision with more events is not
+    /// queued, but read from history in parts.
     pub queue_events: usize,
-    /// The number of bytes at which a queue is full. It also limits the bytes of one revision.
+    /// The number of bytes at which a stream's queue is full. A larger revision is not queued, but
+    /// read from history in parts.
     pub queue_bytes: usize,
     /// The maximum number of changes read per acquisition of the store's lock.
     pub step_changes: usize,
@@ -75,8 +77,8 @@ pub struct WatchLimits {
     pub step_bytes: usize,
     /// The length of the pauses in reading history while clients write (`pace`).
     pub pause: Duration,
-    /// The watch memory that is open to all connections. Once it is used up, each connection is
-    /// limited to a fair share of a reserve.
+    /// The watch memory that connections may use first come, first served. Once it is used up, each
+    /// connection is limited to a fair share of an additional reserve.
     pub memory_bytes: usize,
 }
 
@@ -99,7 +101,7 @@ impl Default for WatchLimits {
 pub struct WatchRequest {
     /// The watched keys. None if the requested range is empty.
     pub keys: Option<KeySet>,
-    /// The first revision. 0 means the next one.
+    /// The first revision to watch. 0 means the store's next revision.
     pub start_revision: i64,
     /// The id of the watch. None means the next free id.
     pub id: Option<i64>,
@@ -167,7 +169,8 @@ pub enum WatchResponse {
     },
     /// A watch was not created, because the request was invalid or watch memory is exhausted.
     Rejected {
-        /// The revision just before the requested start, capped at the store's revision.
+        /// The header revision: the watch's start revision minus one, but at most the store's
+        /// revision.
         revision: i64,
         /// The reason.
         reason: &'static str,

@@ -14,40 +14,41 @@ use tokio::time::Instant;
 
 use super::SharedEvent;
 
-/// The number of steps without a write after which clients count as idle.
+/// Throttling of a watch ends once it has read this many steps of history with no client write.
 const IDLE_STEPS: u8 = 16;
 
-/// How many times a full step may be halved.
+/// How many times throttling may halve the amount of history that a watch reads in one step.
 const HALVINGS_MAX: u8 = 2;
 
-/// A stream pauses after a step once it has sent `PAUSE_EVENTS` events from history. A large event
-/// counts once more for each `PAUSE_EVENT_BYTES` of its size.
+/// A throttled watch stream pauses after sending `PAUSE_EVENTS` events from history. Every
+/// `PAUSE_EVENT_BYTES` of an event's size count as one extra event.
 const PAUSE_EVENTS: usize = 64;
 const PAUSE_EVENT_BYTES: usize = 512;
 
 /// The throttling state of one watch.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// The revision of the store at the last step. 0 before the first.
+    /// The store's revision at the watch's last history read. 0 before the first read.
     revision: i64,
-    /// The number of further steps without a write until clients count as idle.
+    /// How many more history reads must pass without a client write before throttling ends.
     busy_steps: u8,
-    /// How many times the next step is halved.
+    /// How many times the size of the watch's next history read is halved.
     halvings: u8,
 }
 
 impl Pace {
-    /// The size of the next step, given the `full` unthrottled size.
+    /// How much history the watch may read in its next step. `full` is the unthrottled amount.
     pub(super) fn step(&self, full: usize) -> usize {
         (full >> self.halvings).max(1)
     }
 
-    /// Whether the stream pauses between the steps of this watch.
+    /// Whether this watch is throttled, so that its stream pauses between history reads.
     pub(super) fn has_pauses(&self) -> bool {
         self.halvings > 0
     }
 
-    /// Records a step that read the given number of revisions while the store was at `revision`.
+    /// Adjusts the throttling after the watch has read `read` revisions of history. `revision` is
+    /// the store's current revision.
     pub(super) fn note(&mut self, read: i64, revision: i64) {
         let before = std::mem::replace(&mut self.revision, revision);
         let written = if before == 0 { 0 } else { revision - before };
@@ -66,7 +67,8 @@ impl Pace {
     }
 }
 
-/// The pauses of a stream, in which it reads no history. New events are delivered meanwhile.
+/// Schedules the pauses in which a watch stream reads no history. New events are still delivered
+/// during a pause.
 #[derive(Debug, Default)]
 pub(super) struct HistoryPauses {
     /// The events sent from history since the last pause, weighted by size.
@@ -85,7 +87,7 @@ impl HistoryPauses {
         }
     }
 
-    /// The end of the pause, if there is one now.
+    /// When the current pause in reading history ends. None if the stream is not paused.
     pub(super) fn until(&mut self) -> Option<Instant> {
         self.until.take_if(|until| *until <= Instant::now());
         self.until
@@ -97,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn catch_up_steps_shrink_only_under_writes() {
+    fn watch_catches_up_in_smaller_steps_only_while_clients_write() {
         let mut pace = Pace::default();
         let mut steps = Vec::new();
         // The first step cannot detect writes, because it has no earlier revision to compare with.

@@ -11,7 +11,7 @@ use super::readers::HeldReader;
 use super::watcher::Watcher;
 use super::{SharedEvent, WatchResponse};
 
-/// The events of one revision for one watch.
+/// The state of delivering one oversized revision to one watch, in several responses.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) watcher: Arc<Watcher>,
@@ -24,12 +24,12 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Prepares to deliver the revision that `reader` reads to `watcher`.
+    /// Prepares to deliver one oversized revision to `watcher`. `reader` supplies its events.
     pub(super) fn new(watcher: Arc<Watcher>, reader: HeldReader) -> Self {
         Self { watcher, reader, events: Vec::new(), bytes: 0, has_begun: false, has_ended: false }
     }
 
-    /// Whether the first part was returned. From then on, the revision must be completed.
+    /// Whether the revision's first part was returned. If so, all its other parts must follow.
     pub(super) fn are_begun(&self) -> bool {
         self.has_begun
     }
@@ -49,7 +49,8 @@ impl Parts {
         self.reader.locked().reader.restarted()
     }
 
-    /// Reads some events. Returns the next part, once it has `bytes_max` bytes or nothing is left.
+    /// Reads more events of the revision. Returns a response once `bytes_max` bytes are collected
+    /// or the revision is complete, and `None` until then.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The queue of events for the client of one stream.
+//! The queue of responses that wait to be sent on one watch stream.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -62,18 +62,18 @@ struct State {
     events: usize,
     /// The size of the queued responses plus `taken_bytes`.
     bytes: usize,
-    /// The size of the response that the stream took last, and holds until it takes the next.
+    /// The size of the last dequeued response. The stream holds it until it dequeues the next one.
     taken_bytes: usize,
-    /// The bytes that are charged to the connection's share for this queue.
+    /// The bytes that this queue has reserved from its connection's share of the watch memory.
     reserved_bytes: usize,
-    /// The memory of the connection. None until the first watch is created.
+    /// The connection's share of the watch memory. None until the first watch is created.
     share: Option<Arc<Share>>,
     /// Wakes the stream, if it waits for an item.
     waker: Option<Waker>,
 }
 
 impl Queue {
-    /// Charges the responses to the memory of a connection.
+    /// Counts this queue's responses against `share`, the connection's part of the watch memory.
     pub(super) fn charge(&self, share: Arc<Share>) {
         self.state.locked().share = Some(share);
     }
@@ -127,14 +127,14 @@ impl Queue {
         match state.items.front() {
             Some(Item::Response(_)) => match state.pop() {
                 Some(Item::Response(response)) => Some(response),
-                other => unreachable!("the front was a response, not {other:?}"),
+                other => unreachable!("expected a queued response, but got {other:?}"),
             },
             Some(Item::Behind { .. } | Item::Denied { .. } | Item::End(_)) | None => None,
         }
     }
 
-    /// Charges the `bytes` of a response that the stream has read from history, bypassing the
-    /// queue.
+    /// Counts `bytes` as memory in use for a response that was never queued, because the stream
+    /// read it directly from history.
     pub(super) fn count_taken(&self, bytes: usize) {
         let mut state = self.state.locked();
         state.settle();
@@ -147,7 +147,7 @@ impl Queue {
         self.state.locked().items.len()
     }
 
-    /// Waits until there is an item. Only the stream may wait.
+    /// Waits until the queue has an item. Only the watch stream that owns the queue may call this.
     pub(super) async fn filled(&self) {
         poll_fn(|cx| self.poll_filled(cx)).await;
     }
@@ -183,8 +183,8 @@ impl State {
         Some(item)
     }
 
-    /// Takes the next item without merging. A response stays charged until the next call of
-    /// [`settle`](Self::settle).
+    /// Dequeues the next item without merging it with later ones. A dequeued response still counts
+    /// as memory in use until the next call of [`settle`](Self::settle).
     fn take(&mut self) -> Option<Item> {
         let item = self.items.pop_front()?;
         if let Item::Response(response) = &item {
@@ -222,8 +222,8 @@ impl State {
         }
     }
 
-    /// Stops charging for the response that was taken last. The stream has sent it by the time it
-    /// takes the next response.
+    /// Stops counting the last dequeued response as memory in use. By the time the stream dequeues
+    /// another response, it has sent the previous one.
     fn settle(&mut self) {
         self.bytes -= std::mem::take(&mut self.taken_bytes);
         if self.bytes <= SMALL_BYTES {
@@ -231,16 +231,16 @@ impl State {
         }
     }
 
-    /// Adds a response's size to the totals, even beyond the limit: its memory is already
-    /// allocated.
+    /// Adds a response's size to the queue's totals. This happens even if the budget is exhausted,
+    /// because the response is already in memory.
     fn count(&mut self, (events, bytes): (usize, usize)) {
         let _ = self.reserve(bytes);
         self.events += events;
         self.bytes += bytes;
     }
 
-    /// Reserves memory for `more` bytes, unless the total is small. False if the budget is
-    /// exhausted.
+    /// Reserves memory for `more` queued bytes. A queue of up to `SMALL_BYTES` needs no
+    /// reservation. Returns false if the budget is exhausted.
     fn reserve(&mut self, more: usize) -> bool {
         let bytes = self.bytes + more;
         if bytes <= self.reserved_bytes.max(SMALL_BYTES) {
@@ -284,7 +284,7 @@ fn size_beside(response: &WatchResponse, adjacent: Option<&Item>) -> (usize, usi
     if shares_events(response, adjacent) { (0, RESPONSE_BYTES) } else { size(response) }
 }
 
-/// The number of events, and the size in memory.
+/// The number of events in `response`, and its size in memory in bytes.
 fn size(response: &WatchResponse) -> (usize, usize) {
     match response {
         WatchResponse::Events { events, .. } => {

@@ -1,5 +1,5 @@
-//! The readers of revisions that are too large for a queue. Each pins its history against
-//! compaction, but only for a limited time: its client may never read the events.
+//! Readers for revisions that have too many events for a watch stream's queue. Each reader protects
+//! its revision from compaction. The protection expires, because the client may never read.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -8,13 +8,13 @@ use crate::handlers::STALL_MAX;
 use crate::kv::RevisionReader;
 use crate::os::sync::MutexExt;
 
-/// How long a reader pins its history before its first step. After that, a compaction cancels its
-/// watch like any other watch that is behind.
+/// How long an oversized revision is protected from compaction before its watch starts reading it.
+/// After this time, a compaction may cancel the watch.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 
 pub(super) type HeldReader = Arc<Mutex<Pinned>>;
 
-/// A reader whose pin on history expires.
+/// A revision reader that protects its history from compaction only until a deadline.
 #[derive(Debug)]
 pub(super) struct Pinned {
     pub(super) reader: RevisionReader,
@@ -22,25 +22,26 @@ pub(super) struct Pinned {
 }
 
 impl Pinned {
-    /// Extends the pin, so that the client has time to read the next part.
+    /// Protects the revision from compaction for longer, so that the client can read the next part.
     pub(super) fn extend(&mut self) {
         self.until = Instant::now() + STALL_MAX;
     }
 }
 
-/// The registry of all readers with an expiring pin.
+/// The registry of all revision readers that temporarily protect history from compaction.
 #[derive(Debug, Default)]
 pub(super) struct HeldReaders(Mutex<Vec<Weak<Mutex<Pinned>>>>);
 
 impl HeldReaders {
-    /// Registers `reader`, which pins its history until [`Self::release`] finds the pin expired.
+    /// Registers `reader`. Its revision is protected from compaction until its deadline has passed
+    /// and [`Self::release`] is called.
     pub(super) fn hold(&self, reader: RevisionReader) -> HeldReader {
         let reader = Arc::new(Mutex::new(Pinned { reader, until: Instant::now() + UNUSED_MAX }));
         self.0.locked().push(Arc::downgrade(&reader));
         reader
     }
 
-    /// Unpins the history of the readers whose deadline has passed at `now`.
+    /// Allows compaction of the history held by revision readers that have expired by `now`.
     pub(super) fn release(&self, now: Instant) {
         self.0.locked().retain(|held| {
             let Some(held) = held.upgrade() else { return false };

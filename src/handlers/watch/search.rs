@@ -3,12 +3,12 @@
 
 use crate::kv::{KeySet, SparseChanges, Store};
 
-/// Limits the cost of an index search: it may visit this many times more index entries than one
-/// scan step reads changes.
+/// Limits the cost of a search of the key index. For each change that a plain scan would read in
+/// one step, the search may visit this many index entries.
 const VISITS_PER_CHANGE: usize = 16;
 
-/// The number of steps for which a watch scans all changes after a failed index search, before it
-/// tries the index again. This amortises the cost of failed searches.
+/// After a failed search of the key index, a watch scans all changes instead, for this many read
+/// steps. This backoff amortises the cost of failed searches.
 const SCANS_AFTER_FAILURE: u8 = 128;
 
 /// One watch's backoff after failed index searches.

@@ -1,5 +1,5 @@
-//! One client's stream of watches. Watches that are behind read history here, as fast as their
-//! client reads, or more slowly while clients write.
+//! One client's stream of watches. Watches that are behind catch up from history here. They go as
+//! fast as their client reads, but are throttled while the store receives writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -26,7 +26,7 @@ use super::{SharedEvent, WatchLimits, WatchRequest, WatchResponse};
 
 /// The number of pending responses at which the stream accepts no more requests.
 const QUEUE_MAX: usize = 4096;
-/// Replaces [`QUEUE_MAX`] for a connection that has used up its share of the memory.
+/// The lower limit that replaces [`QUEUE_MAX`] once a connection has used up its watch memory.
 const QUEUE_SMALL_MAX: usize = 64;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -46,16 +46,16 @@ pub struct WatchStream {
     ended: BTreeMap<i64, Ended>,
     /// The watches that are behind, by their ids. They read history round robin.
     behind: BTreeMap<i64, Behind>,
-    /// The id of the watch that read history last.
+    /// The id of the watch that most recently read history. The round robin continues after it.
     last_turn: i64,
     pauses: HistoryPauses,
     /// The oversized revision that is being delivered in parts. Its watch is not in `behind`.
     parts: Option<Parts>,
-    /// The memory of the client's connection. None until the first watch is created.
+    /// The connection's share of the watch memory. None until the first watch is created.
     share: Option<Arc<Share>>,
     watches_made: u64,
     next_id: i64,
-    /// None until a watch with progress notifications is created.
+    /// The schedule of progress notifications. None until a watch asks for them.
     progress: Option<Progress>,
     progress_interval: Duration,
     /// Whether the next response comes from history instead of the queue.
@@ -65,15 +65,16 @@ pub struct WatchStream {
 /// The state of a watch that is behind.
 #[derive(Default)]
 struct Behind {
-    /// The reader of the watch's next revision, if that revision is too large for a queue.
+    /// Reads the watch's next revision in parts. Set only if that revision has too many events for
+    /// the stream's queue.
     reader: Option<HeldReader>,
     pace: Pace,
     search: Search,
 }
 
-/// A watch that the member has ended.
+/// A watch that the server has ended, and that its client has not cancelled yet.
 struct Ended {
-    /// The revision of its last response.
+    /// The header revision of the watch's last response.
     revision: i64,
     _held: Held,
 }
@@ -81,8 +82,8 @@ struct Ended {
 /// The schedule of periodic progress notifications.
 struct Progress {
     times: Interval,
-    /// The ids of the watches that have received events since the last tick, and so need no
-    /// notification.
+    /// The ids of the watches that have received events in the current interval. They need no
+    /// progress notification.
     active: BTreeSet<i64>,
 }
 
@@ -132,7 +133,7 @@ impl WatchStream {
         self.share.as_ref().map_or(bytes, |share| share.limit(bytes))
     }
 
-    /// Charges `frame` to the connection's memory until it is written to the socket.
+    /// Counts `frame` against the connection's memory budget until it is written to the socket.
     pub fn counted(&self, frame: Vec<u8>) -> Bytes {
         match &self.share {
             Some(share) => share.counted(frame),
@@ -140,7 +141,7 @@ impl WatchStream {
         }
     }
 
-    /// Creates a watch without an owner. It ends when authentication is turned on.
+    /// Creates a watch that belongs to no user. The watch ends when authentication is turned on.
     pub fn create(&mut self, request: &WatchRequest) {
         self.create_for(None, WatchOwner::default(), request);
     }
@@ -151,8 +152,8 @@ impl WatchStream {
         self.respond(WatchResponse::Denied { id: None, revision, why });
     }
 
-    /// Creates a watch, and queues the outcome as a response. All watches of a stream are charged
-    /// to the `client` given for its first watch.
+    /// Creates a watch, and queues the outcome as a response. The memory of all watches of a stream
+    /// counts against the `client` connection that was given for the first watch.
     pub(super) fn create_for(
         &mut self,
         client: Option<ConnectionId>,
@@ -230,8 +231,8 @@ impl WatchStream {
         self.watches.insert(id, Arc::clone(&watcher));
         self.respond(WatchResponse::Created { id, revision });
         if next <= revision || !self.hub.join(&watcher) {
-            // Start catching up through the queue, so that the client gets `Created` before any
-            // events.
+            // Queue the catch-up behind the `Created` response, so that the client gets `Created`
+            // before any events.
             self.queue.push(Item::Behind { id, number, reader: None });
         }
     }
@@ -348,7 +349,8 @@ impl WatchStream {
         self.watches.get(&id).is_some_and(|watcher| watcher.number == number)
     }
 
-    /// Schedules a watch to read history. If `reader` is given, it supplies the first revision.
+    /// Schedules a watch to catch up from history. If `reader` is given, the watch reads its first
+    /// missed revision from that reader.
     fn fell_behind(&mut self, id: i64, number: u64, reader: Option<HeldReader>) {
         if self.has(id, number) {
             self.behind.insert(id, Behind { reader, ..Behind::default() });
@@ -440,8 +442,8 @@ impl WatchStream {
             Ok(response) => response,
             Err(_) if parts.are_begun() => return Err(Error::HistoryLost),
             Err(_) => {
-                // Retry with a normal history read: the compaction may have removed only the
-                // previous values.
+                // The revision's reader failed because of a compaction. Retry with a normal history
+                // read, since only the keys' previous values may be gone.
                 self.fell_behind(id, number, None);
                 return Ok(None);
             }
@@ -460,8 +462,8 @@ impl WatchStream {
         Ok(response)
     }
 
-    /// Accounts for a response read from history: in the metrics, the memory and the progress
-    /// state.
+    /// Records a response that was read from history: updates the event metric, the memory in use,
+    /// and the state of progress notifications.
     fn note_read(&mut self, response: &WatchResponse) {
         if let WatchResponse::Events { events, .. } = response {
             self.hub.count_events(events.len());
@@ -510,8 +512,8 @@ impl WatchStream {
         revision
     }
 
-    /// The last revision that an ended watch receives in full. This includes a revision that is
-    /// being delivered in parts, since that delivery is completed first.
+    /// The last revision whose events an ending watch receives completely. A partly sent revision
+    /// counts, because its remaining parts are sent before the watch ends.
     fn last_revision(&self, watcher: &Arc<Watcher>) -> i64 {
         mutate!(EndedWatchAhead => return self.revision());
         match &self.parts {

@@ -24,18 +24,19 @@ use super::{NO_WATCH, SharedEvent, WatchLimits, WatchResponse};
 const STEP_REVISIONS: usize = 64;
 const STEP_EVENTS: usize = 512;
 
-/// The approximate number of matches before the hub yields. An event matches once for each watch
-/// that contains its key.
+/// Event delivery yields to other tasks after about this many matches. A match is a pair of an
+/// event and a watch on that event's key.
 const STEP_MATCHES: usize = 4096;
 
-/// Streams are woken after this many responses were queued, which takes tens of microseconds.
+/// Watch streams are woken once this many responses are queued. Queueing them takes tens of
+/// microseconds.
 const WAKE_RESPONSES: usize = 256;
 
-/// The member whose changes are delivered, and the state of the delivery.
+/// The source of watch events: the local member, with the limits and counters for delivery.
 pub(super) struct ChangeFeed {
     pub(super) handle: Handle,
     pub(super) limits: WatchLimits,
-    /// The readers of revisions that are too large for a queue.
+    /// The readers for revisions that have too many events for a watch stream's queue.
     pub(super) readers: HeldReaders,
     /// The number of events that were delivered since the start.
     pub(super) events: AtomicU64,
@@ -66,8 +67,8 @@ pub(super) struct Stream {
     pub(super) requires_leader: bool,
     /// The number of synced watches.
     synced: usize,
-    /// The start revision and number of each synced watch that starts in the future. Entries whose
-    /// revision has been reached are removed lazily.
+    /// The synced watches that start at a future revision, as (start revision, watch number). An
+    /// entry is removed lazily once its revision has been reached.
     later: BTreeSet<(i64, u64)>,
 }
 
@@ -90,11 +91,11 @@ struct NewRevision {
 struct Delivery<'a> {
     source: &'a ChangeFeed,
     term: Term,
-    /// A reader positioned before these revisions, which pins them against compaction.
+    /// A reader positioned before the revisions being delivered. It protects them from compaction.
     begin: &'a ChangeReader,
     /// The waiting streams that have received responses since the last wake-up.
     wakers: Vec<Waker>,
-    /// The number of responses queued since the last wake-up.
+    /// The number of responses queued since the watch streams were last woken.
     responses: usize,
 }
 
@@ -127,8 +128,8 @@ fn deny(watcher: &Watcher, why: kv::Error) {
 }
 
 impl Synced {
-    /// Adds a watch that has read all history. False if it has to read more, since events were
-    /// delivered in the meantime.
+    /// Adds a watch that has caught up to the synced watches. Returns false if newer events were
+    /// delivered in the meantime; the watch must then read more history.
     pub(super) fn join(&mut self, watcher: &Arc<Watcher>, handle: &Handle) -> bool {
         let from = watcher.next();
         if self.changes.as_ref().is_some_and(|changes| changes.revision() >= from) {
@@ -198,7 +199,8 @@ impl Synced {
             let revision = source.handle.with_store(Store::revision);
             return self.queue_progress(stream, watches, revision);
         });
-        // Deliver only one step of the backlog, however large it is, so that other tasks can run.
+        // Deliver only one batch of the pending revisions, so that a long backlog cannot block
+        // other tasks.
         self.step(source);
         if let Some(delivered) = self.changes.as_ref().map(ChangeReader::revision) {
             self.queue_progress(stream, watches, delivered);
@@ -225,7 +227,8 @@ impl Synced {
         }
     }
 
-    /// Delivers the events of some new revisions. True if there may be more.
+    /// Delivers the next batch of new revisions to the synced watches. Returns true if more
+    /// revisions may be waiting.
     pub(super) fn step(&mut self, source: &ChangeFeed) -> bool {
         let Some(changes) = &mut self.changes else { return false };
         let (index, events_max) = (&self.index, source.limits.queue_events);
@@ -360,8 +363,8 @@ impl Synced {
         (sent, refused)
     }
 
-    /// Makes a synced watch read history from `revision` on, because its events in that revision do
-    /// not fit in a queue. The revision stays pinned for the watch.
+    /// Makes a synced watch catch up from history, because `revision` has too many events for its
+    /// queue. That revision stays protected from compaction for the watch.
     fn leave_to_history(&mut self, watcher: &Arc<Watcher>, revision: i64, delivery: &Delivery<'_>) {
         if watcher.next() > revision || !self.index.contains(&watcher.keys, watcher) {
             return;
@@ -373,8 +376,8 @@ impl Synced {
         self.fall_behind(watcher, revision, reader);
     }
 
-    /// Makes a synced watch read history from revision `next` on. If `reader` is given, it supplies
-    /// that first revision.
+    /// Makes a synced watch catch up from history, starting at revision `next`. If `reader` is
+    /// given, the watch reads revision `next` from that reader.
     fn fall_behind(&mut self, watcher: &Arc<Watcher>, next: i64, reader: Option<HeldReader>) {
         if self.leave(watcher, next - 1) {
             let Watcher { id, number, .. } = **watcher;
@@ -382,8 +385,8 @@ impl Synced {
         }
     }
 
-    /// Handles a replaced store that lacks some revisions after `delivered`: the affected watches
-    /// fall behind, and have to read history.
+    /// Makes synced watches catch up from history after the store was replaced. This is needed if
+    /// the new store lacks some revisions after `delivered`.
     fn lose_history(&mut self, delivered: i64) {
         let now = self.revision();
         let mut missed = Vec::new();

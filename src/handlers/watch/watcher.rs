@@ -34,8 +34,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// The first undelivered revision, as of when the watch last became synced, fell behind or read
-    /// history.
+    /// The first revision that the watch has not received. It is updated only when the watch
+    /// becomes synced, falls behind or reads history.
     ///
     /// The hub sets it while the watch is synced, and the stream while it is behind. Ownership
     /// passes between them under a lock, so relaxed memory ordering is enough.

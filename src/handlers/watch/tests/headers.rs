@@ -1,4 +1,4 @@
-//! The revision in the header of each kind of response.
+//! Tests of the header revision in each kind of watch response.
 
 use super::*;
 
@@ -14,7 +14,7 @@ async fn header(stream: &mut WatchStream) -> i64 {
 }
 
 #[tokio::test]
-async fn client_that_resumes_after_each_header_gets_every_event() {
+async fn client_misses_no_event_when_it_resumes_from_the_header_revision() {
     let member = member();
     let mut written = Vec::new();
     for _ in 0..5 {
@@ -53,7 +53,7 @@ async fn created_response_carries_the_store_revision() {
 }
 
 #[tokio::test]
-async fn refusal_carries_the_revision_before_the_requested_start() {
+async fn header_of_a_refused_watch_has_the_start_revision_minus_one() {
     let member = member();
     (0..9).for_each(|_| _ = member.put("a", ""));
     let mut stream = member.open();
@@ -77,7 +77,7 @@ async fn cancellation_names_the_last_delivered_revision() {
 }
 
 #[tokio::test]
-async fn cancellation_waits_for_the_remaining_parts_of_a_revision() {
+async fn cancelled_watch_first_receives_the_rest_of_a_partly_sent_revision() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();

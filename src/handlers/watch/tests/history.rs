@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn long_history_is_paced_only_while_clients_write() {
+async fn watch_catch_up_is_throttled_only_while_clients_write() {
     const REVISIONS: usize = 5000;
     for clients_write in [false, true] {
         let member = member();

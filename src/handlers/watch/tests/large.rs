@@ -1,5 +1,5 @@
-//! Revisions that are too large for a queue, and queues whose connection has used up its share of
-//! the memory.
+//! Tests of revisions that are too large for a watch stream's queue, and of connections that have
+//! used up their watch memory.
 
 use std::time::Instant;
 
@@ -71,7 +71,7 @@ async fn large_revision_arrives_in_consecutive_parts() {
 }
 
 #[tokio::test]
-async fn narrow_watch_gets_a_large_revision_in_one_response() {
+async fn single_key_watch_gets_one_response_for_a_mass_deletion() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();
@@ -129,7 +129,7 @@ async fn multipart_response_pins_history_for_a_limited_time() {
 }
 
 #[tokio::test]
-async fn connection_out_of_event_memory_catches_up_from_history() {
+async fn watch_catches_up_from_history_when_its_connection_runs_out_of_event_memory() {
     let member = member();
     let client = Some(ConnectionId(7));
     let share = member.server.watches().memory().share(client);

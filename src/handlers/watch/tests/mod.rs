@@ -61,7 +61,7 @@ impl Member {
         self.apply(Command::Put(put(key, value)))
     }
 
-    /// Compacts the history to `revision`, also physically.
+    /// Compacts the history to `revision`, and frees the compacted data.
     fn compact(&self, revision: i64) {
         self.apply(Command::Compact(CompactionRequest { revision }));
         while !self.machine.write().expect("not poisoned").compact_step(100) {}
@@ -242,7 +242,7 @@ async fn slow_client_loses_no_event_and_uses_bounded_memory() {
 }
 
 #[tokio::test]
-async fn a_watch_whose_history_is_compacted_is_cancelled_with_the_revision() {
+async fn watch_of_compacted_history_is_cancelled_with_the_compaction_revision() {
     let member = member();
     for number in 0..10 {
         member.put("a", &number.to_string());
@@ -395,7 +395,7 @@ async fn unsynced_watch_pins_no_history() {
 }
 
 #[tokio::test]
-async fn synced_watch_misses_no_event_to_compaction() {
+async fn compaction_does_not_make_a_synced_watch_miss_events() {
     let member = member();
     member.put("a", "0");
     let mut stream = member.open();
@@ -427,7 +427,7 @@ async fn synced_watch_misses_no_event_to_compaction() {
 }
 
 #[tokio::test]
-async fn progress_follows_events_and_requires_all_watches_synced() {
+async fn progress_notification_is_sent_only_when_every_watch_has_its_events() {
     let member = member();
     let mut stream = member.open();
     stream.request_progress();
@@ -447,7 +447,7 @@ async fn progress_follows_events_and_requires_all_watches_synced() {
     let later = created(&mut stream).await;
     stream.request_progress();
     let revision = member.put("a", "more");
-    // No progress notification comes first, because one watch starts at a future revision.
+    // The progress request goes unanswered, because one watch starts at a future revision.
     assert_eq!(events(&mut stream).await, [seen(revision, "a", "more")]);
     stream.cancel(later);
     stream.request_progress();
@@ -513,7 +513,7 @@ async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
     let member = member();
     let mut ordinary = member.open();
     let mut needs_leader = member.server.watch(true).expect("there is a leader");
-    // `shutting_down` alone ends no stream, because the leadership transfer comes first.
+    // Streams stay open when `shutting_down` is set. They end only after the leadership transfer.
     member.change(|status| {
         status.leader = None;
         status.shutting_down = true;

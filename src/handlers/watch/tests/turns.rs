@@ -15,7 +15,7 @@ async fn watched(member: &Member, watches: usize) -> WatchStream {
 }
 
 #[tokio::test]
-async fn watches_of_one_key_may_exceed_the_queue_capacity() {
+async fn watches_of_one_key_stay_synced_when_they_outnumber_the_queue_slots() {
     const WATCHES: usize = 1100;
     let member = member();
     let mut stream = watched(&member, WATCHES).await;
@@ -30,7 +30,7 @@ async fn watches_of_one_key_may_exceed_the_queue_capacity() {
 }
 
 #[tokio::test]
-async fn hub_yields_between_revisions_with_many_watchers() {
+async fn event_delivery_yields_between_revisions_when_there_are_many_watches() {
     const WATCHES: usize = 5000;
     let member = member();
     let stream = watched(&member, WATCHES).await;
