@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_system_without_sizes_is_not_full() {
+    fn file_system_that_reports_no_size_counts_as_unlimited() {
         for (total, free, block_bytes) in [(0, 0, 4096), (0, 0, 0), (7, 7, 0)] {
             assert!(Space::of_blocks(total, free, block_bytes).free_bytes > 1 << 60);
         }

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn tasks_with_one_period_wake_together() {
+    async fn tasks_with_the_same_period_wake_together() {
         let period = Duration::from_secs(1);
         LazyLock::force(&EPOCH);
         advance(Duration::from_hours(1)).await;
