@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn old_and_present_targets_select_a_moved_module() {
+    fn log_filter_matches_a_moved_module_by_its_old_or_new_path() {
         let accept = "net::listener::accept";
         for target in ["app", "app::port", "app::port::accept", "net", accept] {
             assert!(logs_debug(&format!("warn,raft_node::{target}=debug"), accept), "{target}");
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn old_paths_select_the_moved_startup_and_task_modules() {
+    fn log_filter_with_an_old_path_matches_moved_startup_and_task_modules() {
         for (target, module) in [
             ("app", "start::import"),
             ("app", "output::exit"),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn most_specific_of_several_former_paths_wins() {
+    fn most_specific_log_directive_wins_for_a_module_with_several_old_paths() {
         for target in ["app::scrub", "tasks::scrub", "app::tasks::scrub"] {
             let filter = format!("raft_node::app=debug,raft_node::{target}=warn");
             assert!(!logs_debug(&filter, "app::tasks::scrub"), "{target}");
