@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static AT_INFO: AtomicBool = AtomicBool::new(false);
 
-/// Logs all later details of this process at `info`.
+/// From now on, logs the events of the `detail!` macro at `info` instead of `debug`.
 pub(crate) fn raise_to_info() {
     AT_INFO.store(true, Ordering::Relaxed);
 }

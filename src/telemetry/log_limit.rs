@@ -21,7 +21,7 @@ pub struct LogLimit<K> {
     seen: BTreeMap<K, Seen>,
 }
 
-/// The counts of one key in its current period.
+/// The counts of one kind of log line in its current rate-limit period.
 #[derive(Debug)]
 struct Seen {
     since: Instant,

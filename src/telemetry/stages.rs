@@ -19,7 +19,7 @@ pub enum Stage {
     Admission,
     /// Waiting for a read index, and for this member to apply up to it.
     ReadIndex,
-    /// Waiting for replication, and in the apply queue.
+    /// The request waits for its entry to be replicated, and then in the apply queue.
     Commit,
     /// The state machine is applying the request's batch.
     Apply,
@@ -29,8 +29,8 @@ pub enum Stage {
 
 const COUNT: usize = Stage::Other as usize + 1;
 
-/// The maximum number of spans in a [`Path`], which bounds a request that keeps retrying. Once the
-/// limit is reached, the last span lasts until the request ends.
+/// The maximum number of spans in a [`Path`]. It bounds the memory of a request that keeps
+/// retrying. Once the limit is reached, the last span lasts until the request ends.
 const SPANS_MAX: usize = 64;
 
 tokio::task_local! {
@@ -56,7 +56,7 @@ impl Stages {
         Self { stage: Stage::Arrival, since: at, spent_us, received_bytes: 0, is_traced: false }
     }
 
-    /// Runs `work` for the request, and records its stages here.
+    /// Runs `work`, and records in `self` the time spent in each request stage that it enters.
     pub fn during<R>(&mut self, work: impl FnOnce() -> R) -> R {
         let noted = || (work(), CURRENT.with(Cell::get));
         let (done, stages) = CURRENT.sync_scope(Cell::new(*self), noted);
@@ -102,7 +102,7 @@ pub struct StageSpan {
     pub began: Instant,
     /// When the next stage began, or the request ended.
     pub ended: Instant,
-    /// The index of the entry for which the request waited.
+    /// The index of the log entry whose commit the request waited for.
     pub entry: Option<u64>,
 }
 
@@ -111,14 +111,14 @@ pub struct StageSpan {
 pub struct Path(Vec<StageSpan>);
 
 impl Path {
-    /// Starts the path of a request that begins to arrive.
+    /// Starts recording the stages of a request that began to arrive at the time `at`.
     pub fn begin(at: Instant) -> Self {
         let mut path = Self::default();
         path.enter(Stage::Arrival, at);
         path
     }
 
-    /// Runs `work` for the request, and records its stages here and in `stages`.
+    /// Runs `work`, and records the request stages that it enters in `self` and in `stages`.
     pub fn during<R>(&mut self, stages: &mut Stages, work: impl FnOnce() -> R) -> R {
         stages.is_traced = true;
         let noted = || (stages.during(work), PATH.with(RefCell::take));
@@ -140,7 +140,7 @@ impl Path {
         }
     }
 
-    /// Ends the last span, but not before its start.
+    /// Ends the last span at the time `at`, or at its start if that is later. Returns the end time.
     fn leave(&mut self, at: Instant) -> Instant {
         let Some(last) = self.0.last_mut() else { return at };
         last.ended = at.max(last.began);
@@ -153,7 +153,7 @@ pub fn enter(stage: Stage) {
     change(|stages| stages.passing(stage, Instant::now()));
 }
 
-/// Enters a stage at a time that was recorded elsewhere.
+/// Records that this task's request entered `stage` at the time `at`.
 pub fn enter_at(stage: Stage, at: Instant) {
     change(|stages| stages.passing(stage, at));
 }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_are_ignored_outside_a_request() {
+    fn stage_changes_have_no_effect_outside_a_request() {
         enter(Stage::Commit);
         received(1);
         let mut stages = Stages::begin(Instant::now());

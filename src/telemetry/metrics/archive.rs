@@ -27,7 +27,8 @@ pub struct ArchiveReport {
     pub gaps: u64,
     /// The current error, if archiving is failing.
     pub error: Option<String>,
-    /// When this process, as leader, last verified the newest chain.
+    /// When this process, as leader, last verified the archive's newest base snapshot and the
+    /// changes after it.
     pub verified_ms: Option<u64>,
     /// Whether the last verification replayed the data, rather than only checking checksums.
     pub is_replayed: bool,

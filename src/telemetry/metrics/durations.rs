@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn go_buckets_are_sums_of_whole_buckets() {
+    fn fine_histogram_buckets_sum_exactly_to_the_go_default_buckets() {
         for bound_ms in GO_BOUNDS_MS {
             assert!(BOUNDS_US.contains(&(bound_ms * 1000)), "{bound_ms} ms");
         }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn since_subtracts_the_earlier_snapshot() {
+    fn histogram_difference_counts_only_the_calls_since_the_earlier_snapshot() {
         let (before, now) = (of_us([1000, 20_000]), of_us([1000, 1000, 20_000]));
         assert_eq!(now.since(&before), of_us([1000]));
         assert_eq!(now.since(&before).count(), 1);

@@ -128,14 +128,14 @@ impl RequestMetrics {
     }
 }
 
-/// The connections that come in at one port.
+/// The metrics of the incoming connections of one port.
 #[derive(Clone, Debug, Default)]
 pub struct PortMetrics {
     /// Open connections.
     pub open: Gauge,
     /// Idle connections evicted for new ones.
     pub evicted: Counter,
-    /// Connections closed near the memory limit.
+    /// Connections closed because the process was near its memory limit.
     pub shed: Counter,
     /// Connections refused because the port was full.
     pub refused: Counter,
@@ -153,9 +153,9 @@ pub struct PortMetrics {
     pub calls_timed_out: Counter,
     /// Attempts to accept that failed.
     pub failed: Counter,
-    /// Pauses in accepting, caused by the connection rate limit.
+    /// How often the port paused accepting connections because of its rate limit.
     pub held_back: Counter,
-    /// Pauses in reading connections that flood the port with frames.
+    /// How often the port paused reading from a connection that flooded it with frames.
     pub paused: Counter,
 }
 
@@ -231,7 +231,8 @@ pub struct Metrics {
     pub term: Gauge,
     /// The shortest election timeout in force.
     pub election_timeout_seconds: Gauge<f64, AtomicU64>,
-    /// The time without a leader that could commit, observed whenever this member becomes leader.
+    /// How long the cluster had no leader that could commit. Recorded whenever this member becomes
+    /// leader.
     pub write_gap_seconds: Histogram,
     /// How long `fdatasync` of the log took.
     pub wal_fsync_seconds: Histogram,
@@ -241,17 +242,17 @@ pub struct Metrics {
     pub apply_seconds: Histogram,
     /// Batches that took long to apply.
     pub slow_applies: Counter,
-    /// Data held, history included, in bytes.
+    /// The store's size in bytes, including history.
     pub db_size_bytes: Gauge<u64, AtomicU64>,
-    /// Data held, history included and unused slots excluded, in bytes.
+    /// The store's size in bytes, including history but not allocated space that is unused.
     pub db_size_in_use_bytes: Gauge<u64, AtomicU64>,
     /// The data size past which writes are refused, in bytes.
     pub quota_bytes: Gauge<u64, AtomicU64>,
     /// The store's revision.
     pub revision: Gauge,
-    /// The compacted revision; as of the scrape.
+    /// The compacted revision, read at each scrape.
     pub compact_revision: Gauge,
-    /// Keys that exist; as of the scrape.
+    /// The number of existing keys, read at each scrape.
     pub keys: Gauge,
     /// Free space on the disk of the data directory, in bytes.
     pub disk_free_bytes: Gauge<u64, AtomicU64>,
@@ -268,11 +269,11 @@ pub struct Metrics {
     pub snapshot_save_seconds: Histogram,
     /// Connections on the client port.
     pub clients: PortMetrics,
-    /// Unary requests on the client port.
+    /// The memory metrics of unary requests on the client port.
     pub calls: RequestMetrics,
-    /// Request streams on the client port.
+    /// The memory metrics of request streams on the client port.
     pub streams: RequestMetrics,
-    /// Large responses on the client port; as of the scrape.
+    /// The memory metrics of large responses on the client port, read at each scrape.
     pub responses: RequestMetrics,
     /// Connections on the peer port.
     pub peers: PortMetrics,
@@ -532,7 +533,7 @@ impl Metrics {
         self.round_trip_seconds.get_or_create(&to(peer)).observe(took.as_secs_f64());
     }
 
-    /// Removes the series of a former peer.
+    /// Removes the round-trip time metric of a former peer.
     pub(crate) fn forget_round_trips(&self, peer: u64) {
         self.round_trip_seconds.remove(&to(peer));
     }

@@ -32,7 +32,7 @@ pub struct PeerTraffic {
     pub send_failures: u64,
 }
 
-/// The traffic of all peers, as of the scrape.
+/// The traffic metrics of all peers, read at each scrape.
 #[derive(Debug, Default)]
 pub struct Peers {
     local_id: String,

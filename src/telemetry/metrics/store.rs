@@ -1,4 +1,4 @@
-//! Metrics of the store, as of the scrape.
+//! Metrics of the store, read at each scrape.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;

@@ -1,4 +1,4 @@
-//! Metrics of watches, as of the scrape.
+//! Metrics of watches, read at each scrape.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;

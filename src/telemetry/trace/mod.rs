@@ -127,7 +127,7 @@ impl Tracer {
 }
 
 impl Trace {
-    /// Runs `work` for the call, and records its stages here and in `stages`.
+    /// Runs `work`, and records the request stages that it enters in this trace and in `stages`.
     pub fn during<R>(&mut self, stages: &mut Stages, work: impl FnOnce() -> R) -> R {
         self.path.during(stages, work)
     }

@@ -20,7 +20,7 @@ use crate::telemetry::times::{EntryTime, Interval, UnixClock};
 
 use super::{Call, Traced};
 
-/// The entry times that one member reports.
+/// One member's report of when it wrote and applied log entries.
 #[derive(Clone, Debug)]
 pub struct MemberTimes {
     /// The member's name.
@@ -130,7 +130,7 @@ fn name(stage: Stage) -> &'static str {
     }
 }
 
-/// The position of a span in its trace.
+/// The ids that locate a span: those of its trace, of the span itself, and of its parent.
 #[derive(Clone, Copy)]
 struct Place {
     trace: NonZeroU128,
@@ -139,7 +139,7 @@ struct Place {
 }
 
 impl Place {
-    /// The position of a new child span.
+    /// Creates the ids for a new child of this span.
     fn below(self) -> Self {
         Self { id: rand::random(), parent: Some(self.id), ..self }
     }
