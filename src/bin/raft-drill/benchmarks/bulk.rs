@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hashes_are_compared_only_after_equal_compaction() {
+    async fn hashes_are_compared_only_when_members_have_the_same_compact_revision() {
         for flaw in [Flaw::None, Flaw::CompactsLate] {
             assert_eq!(compared(flaw).await, Ok("all members agree"), "{flaw:?}");
         }

@@ -142,7 +142,7 @@ type Answered = Arc<AtomicU64>;
 
 struct Tally {
     late: Duration,
-    /// The requests that began and ended within the window.
+    /// The number of requests that began and ended within the measurement window.
     operations: u64,
     latency_ns: Histogram<u64>,
     errors: BTreeMap<String, u64>,
@@ -293,8 +293,8 @@ fn run_thread(
         for task in tasks {
             task.await.map_err(|stopped| stopped.to_string())?;
         }
-        // Count lag after the window too, because it delays responses to requests sent in the
-        // window.
+        // Include scheduling lag after the measurement window. Such lag still delays the responses
+        // to requests that were sent within the window.
         tally.lock().expect("no client panicked").late = lag.worst(&(window.0..Instant::now()));
         Ok::<(), String>(())
     })?;
@@ -361,7 +361,8 @@ impl Requests {
             get.count_only = args.kind == Kind::Count;
             get.limit = if get.count_only { 0 } else { args.page_keys.cast_signed() };
         }
-        // Start a page early enough to return `page_keys` keys. Start a count at the first key.
+        // A paged read must start at least `page_keys` keys before the end, to return a full page.
+        // A count-only read always starts at the first key.
         let first_keys = match args.kind {
             Kind::Page => args.keys.saturating_sub(args.page_keys) + 1,
             Kind::Count => 1,
@@ -462,7 +463,7 @@ mod tests {
     use prost::Message as _;
 
     #[test]
-    fn request_that_outlasts_the_window_counts_for_latency_only() {
+    fn request_that_ends_after_the_measurement_counts_for_latency_but_not_throughput() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
         let mut tally = Tally::new();
@@ -474,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn template_changes_the_key_and_nothing_else() {
+    fn request_template_replaces_only_the_key() {
         let key = bulk::key(PREFIX, 0);
         let put = |key| PutRequest { key, value: Noise(1).bytes(256), ..Default::default() };
         let template = Template::new(&grpc::encode_frame(&put(key.clone())), &key);

@@ -182,12 +182,13 @@ impl Kind {
     pub fn default_duration(self) -> Ms {
         match self {
             Self::TransferLeadership | Self::Reset | Self::ExpireTokens | Self::ForgetTokens => 100,
-            // Longer than clients usually keep retrying.
+            // An outage lasts longer than clients usually keep retrying.
             Self::Outage => 25_000,
             Self::WithholdKeepAlives | Self::KillInstance | Self::FreezeInstance | Self::CutOff => {
                 120_000
             }
-            // Outlasts the usual timeouts for a first connection.
+            // A cold start keeps the members down for longer than clients usually wait for their
+            // first connection.
             Self::ColdStart => 12_000,
             _ => 5000,
         }
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn network_faults_cut_their_links_only() {
+    fn network_fault_blocks_only_the_intended_peer_links() {
         assert_eq!(cut(Kind::Partition, Some(1), 3), "01 10 12 21");
         assert_eq!(cut(Kind::OneWay, Some(1), 3), "01 21");
         assert_eq!(cut(Kind::Bridge, Some(2), 3), "12 21");

@@ -77,8 +77,8 @@ impl Rule {
     pub fn remedy(self) -> &'static str {
         match self {
             Self::Stalled => {
-                "Give every call a deadline, and repeat it at another member. Give a library that \
-                 takes one address that of a load balancer: ETCD_BALANCER."
+                "Give every call a deadline, and repeat it at another member. If your library \
+                 takes only one address, give it the load balancer's address, ETCD_BALANCER."
             }
             Self::NeverRecovered => {
                 "Catch the error, and go on at another member. Retry without a limit on the \
@@ -120,8 +120,8 @@ impl Rule {
                 "Put the write into a transaction that compares the key's revision."
             }
             Self::ReadWentBack => {
-                "Read without `serializable`, or leave a member whose response has a lower \
-                 revision than an earlier one."
+                "Read without `serializable`, or switch to another member when a response has a \
+                 lower revision than an earlier response."
             }
             Self::NotReady => {
                 "Find what the application waits for. If it is only slow, raise \

@@ -50,7 +50,7 @@ pub enum Roster {
     /// The whole application counts as one instance, which has no number in reports.
     #[default]
     Whole,
-    /// The lab starts the instances, and so knows their descendants.
+    /// The lab starts the instances, so it knows which processes descend from each.
     Started,
     /// The user starts a known number of instances. A local process has its number in
     /// `LAB_INSTANCE`.
@@ -83,7 +83,8 @@ pub struct Life {
 #[derive(Clone, Debug)]
 pub struct Launch {
     pub group: i32,
-    /// A random value in the environment, which a daemon keeps when it leaves the group.
+    /// A random value in the command's environment. It identifies a daemon that has left the
+    /// process group.
     pub token: String,
 }
 

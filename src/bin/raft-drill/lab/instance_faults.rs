@@ -16,7 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a fault continues after the takeover or lease expiry. This is long enough to prove
 /// `two-leaders`.
 const AFTER_GOAL: Ms = probes::OVERLAP_MAX + 2000;
-/// Replaces `AFTER_GOAL` for a killed instance, which cannot be a second leader.
+/// How long a fault continues after the takeover if the instance was killed. This is shorter than
+/// `AFTER_GOAL`, because a dead instance cannot be a second leader.
 const AFTER_GOAL_IF_DEAD: Ms = 500;
 
 /// The reason why a lab with this `roster` cannot inject `kind`, or `None` if it can.
@@ -125,8 +126,8 @@ impl<'s> Strike<'s> {
         Some(strike)
     }
 
-    /// Sends SIGSTOP to the process groups of the command and of its descendants among `callers`. A
-    /// daemon in another group keeps running, as a database does when its manager hangs.
+    /// Sends SIGSTOP to the command's process group, and to the group of each descendant that is in
+    /// `callers`. A daemon in any other group keeps running, like a database whose manager hangs.
     fn freeze(&mut self, launch: &Launch, callers: &BTreeSet<i32>) {
         let all = procfs::descendants(launch);
         let calling = all.iter().filter(|process| callers.contains(&process.pid));
@@ -143,7 +144,8 @@ impl<'s> Strike<'s> {
     pub async fn reach_goal(&self, limit: Ms) {
         let (stage, began) = (self.stage, self.stage.now());
         let unseen_lease = if self.awaits_successor { probes::UNSEEN_LEASE } else { AFTER_GOAL };
-        // Extend the deadline while the successor may still be in backoff from an earlier fault.
+        // Extend the deadline for the takeover while the next leader may still be in backoff from
+        // an earlier fault.
         let backoffs = {
             let record = stage.record();
             let earlier = record.faults.iter().filter(|fault| fault.ended);
@@ -167,8 +169,9 @@ impl<'s> Strike<'s> {
         sleep(Duration::from_millis(remaining)).await;
     }
 
-    /// Whether a successor leads, and the instance has lost a lease if it had any. A successor
-    /// alone is not enough, because a lock may change hands just as the fault begins.
+    /// Whether another instance has become the leader, and the faulty instance has lost a lease (if
+    /// it had any). A new leader alone is not enough, because a lock may change hands just as the
+    /// fault begins.
     fn is_replaced(&self, record: &Record) -> bool {
         let has_ended = |lease| !record.ttls_s.contains_key(lease);
         self.awaits_successor
@@ -196,7 +199,7 @@ mod tests {
     use crate::lab::instance::Answer;
 
     #[test]
-    fn target_is_the_leader_a_standby_or_a_number() {
+    fn fault_target_resolves_to_the_leader_a_standby_or_a_numbered_instance() {
         let mut record = Record { instances: vec![Instance::default(); 3], ..Record::default() };
         record.instances[..2].iter_mut().for_each(|instance| instance.begin_life(0));
         let second = Some(InstanceId::from_index(1));

@@ -27,7 +27,7 @@ const PAUSES_MAX: usize = 500;
 pub struct Figures {
     pub running: bool,
     writes: u64,
-    /// When a slow write was first sent, and when it was acknowledged.
+    /// For each slow write: when it was first sent, and when it was acknowledged.
     pauses_ms: VecDeque<(Ms, Ms)>,
 }
 

@@ -106,7 +106,7 @@ impl Members {
     }
 }
 
-/// Gives each member a port of the proxy for each other member.
+/// Gives each member a separate proxy port for each of its peers.
 fn connect_nodes(stage: &Arc<Stage>, processes: &mut Processes) -> Result<(), String> {
     for member in &mut processes.members {
         let mut overrides = Vec::new();

@@ -123,7 +123,8 @@ pub async fn read(link: &Link, deadline: Duration) -> Result<RangeResponse, Call
     link.unary(grpc::RANGE, &read, deadline).await
 }
 
-/// Records when the cluster serves: between two consecutive successful reads in the same term.
+/// Records the periods in which the cluster is available. The time between two consecutive reads
+/// counts if both succeed in the same term.
 async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut previous = None;
     loop {
@@ -160,8 +161,8 @@ async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
                 record.lease_ends.insert(id, now);
             }
         }
-        // Forget the recorded end of a lease that reappears. A leader that had just started may not
-        // have applied its grant yet.
+        // If a lease reappears, forget that it had ended. It may have been missing only because a
+        // newly started leader had not applied the lease's grant yet.
         for id in leases.difference(&record.leases) {
             record.lease_ends.remove(id);
         }

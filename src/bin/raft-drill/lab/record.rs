@@ -28,7 +28,7 @@ pub struct Record {
     pub faults: Vec<Fault>,
     pub course: Course,
 
-    /// The members' ids, once they have answered.
+    /// The members' ids. Each is 0 until that member has answered.
     pub ids: Vec<u64>,
     /// For each member, when its role changed.
     pub lanes: Vec<Vec<(Ms, Role)>>,
@@ -50,7 +50,7 @@ pub struct Record {
     pub processes: Vec<Process>,
     /// For each client, its index in `processes`. A client is one user agent within one process.
     pub clients: BTreeMap<Arc<str>, usize>,
-    /// The process groups of the probes that run.
+    /// The process groups of the currently running probe scripts.
     pub probes: BTreeSet<i32>,
     /// The calls in flight, keyed by serial number. `open_watches` uses the same keys.
     pub open_calls: BTreeMap<u64, Call>,
@@ -74,7 +74,8 @@ pub struct Record {
     pub pings: BTreeSet<(Connection, Ms)>,
     /// The digests of the writes whose responses the active `lose-reply` fault has dropped.
     pub lost_replies: BTreeSet<u64>,
-    /// The digests of the writes that never reached a member, by the id of their fault.
+    /// For each fault id, the digests of the writes that the fault dropped before they reached a
+    /// member.
     pub lost_requests: BTreeMap<usize, BTreeSet<u64>>,
     /// Why the record is incomplete, if it is. The run is then inconclusive.
     pub blind_spot: Option<&'static str>,
@@ -99,9 +100,9 @@ pub struct Course {
     pub changes_watched: bool,
     /// The first key that `--change-watched` created because no watched key could be rewritten.
     pub invented_key: Option<Vec<u8>>,
-    /// When the command had exited by itself, and was started again.
+    /// The times at which the application's command was restarted after exiting by itself.
     pub restarts: Vec<Ms>,
-    /// When the command exited by itself with a failure.
+    /// The times at which the application's command exited by itself with a failure.
     pub crashes: Vec<Ms>,
     /// Findings that were proved between faults. They are saved because the next fault may hide
     /// them.
@@ -123,7 +124,7 @@ pub struct Process {
     pub program: String,
     pub pid: Option<i32>,
     pub instance: Option<InstanceId>,
-    /// The time of its first connection.
+    /// The time of the process's first connection.
     pub began: Ms,
     pub ended: Option<Ms>,
     /// For each member, the open connections.
@@ -167,9 +168,11 @@ impl Record {
         if self.roster == Roster::Whole { "the application".to_owned() } else { id.to_string() }
     }
 
-    /// Assigns the process at `index` to an instance and marks that instance as running, unless the
-    /// lab starts the instances itself. Called for a request and not for a connection, so that a
-    /// health check takes no instance number.
+    /// Assigns the process at `index` to an application instance, and marks that instance as
+    /// running. Does nothing if the lab starts the instances itself.
+    ///
+    /// This is called when the process sends a request. If merely connecting were enough, a health
+    /// check would use up an instance number.
     pub fn enrol(&mut self, index: usize, now: Ms) {
         let Process { pid, instance: claimed, .. } = self.processes[index];
         let vacant = self.instances.iter().position(|instance| !instance.is_running());
@@ -275,7 +278,7 @@ impl Record {
         }
     }
 
-    /// The roles of `member` until `now`.
+    /// Each role that `member` has had until `now`, with the time span of that role.
     pub fn periods(&self, member: usize, now: Ms) -> impl Iterator<Item = (Role, Range<Ms>)> {
         let lane = &self.lanes[member];
         let ends = lane.iter().skip(1).map(|(at, _)| *at).chain([now]);

@@ -1,4 +1,4 @@
-//! Keeps passwords and tokens out of all that the lab prints, writes and serves.
+//! Redacts passwords and tokens from everything that the lab prints, writes or serves.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;

@@ -27,8 +27,8 @@ use tokio::sync::Mutex;
 
 /// The maximum number of faults, elections and role changes in a response. The latest are kept.
 const SHOWN_MAX: usize = 200;
-/// The response of `/api/application` is cached for this multiple of the time it took to compute,
-/// so that the page of a long run leaves the CPU to the application.
+/// The response of `/api/application` is cached for this multiple of the time it took to compute.
+/// Otherwise, in a long run, refreshing the web page would take CPU time from the application.
 const VIEW_LIFETIME: u32 = 10;
 
 const SCHEDULED: &str = "this run injects only its scheduled faults: to cause faults and to ask \
@@ -227,8 +227,8 @@ async fn junit(State(site): State<Site>) -> Response {
     conclude(&site, Format::JUnit).await
 }
 
-/// Responds with the verdict after the recovery timeout has elapsed. An earlier pass would prove
-/// nothing.
+/// Waits for the recovery timeout, then responds with the verdict. Before that timeout, a passing
+/// verdict would prove nothing.
 async fn conclude(site: &Site, format: Format) -> Response {
     let (stage, standard) = (&site.testbed.stage, site.standard.clone());
     if site.has_schedule {

@@ -22,7 +22,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The page's port, and the members' client ports as in the compose file.
+/// The default ports: first the lab's web page, then the members' client ports as in the compose
+/// file.
 const USUAL_PORTS: [u16; 6] = [2378, 2379, 22379, 32379, 42379, 52379];
 /// The load balancer's port, which is also the default port of etcd's gateway.
 const BALANCER_PORT: u16 = 23790;
@@ -142,7 +143,7 @@ impl Setup {
         Ok(binary)
     }
 
-    /// The ports of the page, of the members and of the balancer.
+    /// Reserves the ports of the lab's web page, the members and the load balancer.
     fn reserve(&self, stage: &Stage, mode: Mode) -> Result<(Port, Vec<Port>, Port), String> {
         let reserve = |ports: Ports| -> Result<_, String> {
             let port = |usual: u16| {

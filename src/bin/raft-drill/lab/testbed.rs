@@ -32,8 +32,9 @@ const SETTLE_WITHIN: Duration = Duration::from_mins(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// The total timeout for one of the lab's own requests, including retries.
 const ASK_WITHIN: Duration = Duration::from_secs(20);
-/// For this long at the end of an outage, the proxy accepts connections and closes them, as a load
-/// balancer does. A refused connection leaves no trace, and so would hide a retry storm.
+/// During this last part of an outage, the proxy accepts and closes connections like a load
+/// balancer, instead of refusing them. The lab cannot record refused connections, so it would
+/// otherwise miss a retry storm.
 const TURNING_AWAY: Ms = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A key that the lab puts and deletes before it compacts, so that the compacted revision is ahead
@@ -244,8 +245,9 @@ impl Testbed {
         };
         record.faults.push(fault.clone());
         record.requests.fill(0);
-        // `begin` activates a token fault later, once the tokens are invalid. Otherwise a client
-        // that reconnects and logs in could get a token that is about to be invalidated.
+        // Do not activate a fault that invalidates auth tokens yet: `begin` does so once the tokens
+        // are invalid. Otherwise a client that reconnects and logs in could get a token that is
+        // about to be invalidated.
         if !kind.ends_tokens() {
             self.activate(&fault);
         }
@@ -386,8 +388,8 @@ impl Testbed {
         }
     }
 
-    /// Ends `fault`, and returns its note. `leases` is the result of `expiring_leases` at its
-    /// start.
+    /// Ends `fault`, and returns a description of its effect. `leases` is what `expiring_leases`
+    /// returned when the fault began.
     async fn finish(&self, fault: &Fault, leases: &BTreeSet<i64>) -> Result<String, String> {
         if let Some(how) = fault.kind.of_process() {
             try_join_all(self.members_of(fault).map(|at| self.members.heal(at, how))).await?;
@@ -468,7 +470,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pinned_calls_count_only_recent_calls_of_single_member_clients() {
+    fn pinned_call_count_includes_only_recent_calls_of_clients_that_use_one_member() {
         let calls = |client: &'static str, members: [usize; 2], ended: Ms| {
             (0..10).map(move |n| Call {
                 client: client.into(),

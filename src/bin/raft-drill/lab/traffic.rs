@@ -156,7 +156,8 @@ impl Call {
         matches!(self.ending, Ending::Answered | Ending::Refused)
     }
 
-    /// Whether the client may expect one prompt response.
+    /// Whether this call should get a single response without delay, unlike streams and lock
+    /// requests.
     pub fn is_unary(&self) -> bool {
         !matches!(self.method, Method::KeepAlive | Method::Watch) && !self.method.queues()
     }

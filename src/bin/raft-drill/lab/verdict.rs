@@ -15,8 +15,8 @@ const SILENT_COMMAND: &str = "the command sent no request for keys, leases or wa
 const STARVED: &str = "the cluster served for less than half of the time: is this host too busy?";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
-const UNRECOVERED: &str =
-    "the application's calls still failed, but the run ended too soon to judge that";
+const UNRECOVERED: &str = "the application's calls still failed, but the run ended too soon to \
+     judge whether it recovers";
 const NO_FAULT: &str = "no fault was played";
 const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
 const CRASH_LOOP: &str = "the command kept crashing again and again after the faults had ended";
@@ -57,7 +57,8 @@ impl Default for Standard {
     }
 }
 
-/// A group of findings with the same rule, client and doubt, represented by the first of them.
+/// A group of findings with the same `rule`, `client` and `doubt` fields. The first finding
+/// represents the group.
 pub struct Charge {
     pub finding: Finding,
     pub count: usize,
@@ -149,9 +150,10 @@ fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
     charges
 }
 
-/// Returns a reason to call the run inconclusive if the application crashed or became unready just
-/// when `--change-watched` created its counter key. The application may be unable to decode that
-/// key. Returns `None` if another mistake is proved.
+/// Returns a reason to call the run inconclusive if the lab itself may have broken the application.
+/// That is the case if the application crashed or became unready just when `--change-watched`
+/// created its counter key, which the application may be unable to decode. Returns `None` if
+/// another mistake is proved.
 fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
     let key = judge::quoted(record.course.invented_key.as_ref()?);
     let is_early = |at: Ms| judge::fault_at(record, at).is_some_and(|fault| fault.id == 0);
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn outcome_follows_from_the_applications_behaviour() {
+    fn run_passes_only_if_the_application_stays_active_and_recovers() {
         check_outcomes(&[
             ("a busy client", |_| {}, [Passed; 2], ""),
             ("a restarted command", |r| r.course.restarts = vec![20_000], [Passed; 2], ""),
@@ -347,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tolerated_finding_passes_even_if_strict() {
+    fn strict_run_passes_only_if_its_finding_is_tolerated() {
         let mut record = busy();
         repeat_events(&mut record);
         let outcome = |rule| {

@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 pub const AFTERMATH: Ms = 1500;
 /// How often to poll the record. Polling is needed because elapsed time alone can end a wait.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// The wall-clock limit of a wait for recovery, on top of five recovery timeouts. It is needed
-/// because the recovery timeout runs only while the cluster serves.
+/// A wait for recovery ends after this wall-clock time plus five recovery timeouts. The recovery
+/// timeout alone is no bound, because it advances only while the cluster is available.
 const RECOVERY_MAX: Ms = 180_000;
 
 /// Waits until the application has recovered from the latest fault, or the recovery timeout `limit`

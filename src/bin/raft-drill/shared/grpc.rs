@@ -217,7 +217,7 @@ impl Link {
         deadline: Duration,
     ) -> Result<A, CallError> {
         let answer = self.call_within(path, encode_frame(request), deadline).await?;
-        A::decode(answer).map_err(|_| CallError::Malformed("not the expected message"))
+        A::decode(answer).map_err(|_| CallError::Malformed("cannot decode the message"))
     }
 }
 
@@ -372,7 +372,7 @@ async fn exchange(
         }
     }
     if !head.status.is_success() {
-        return Err(CallError::Malformed("not an HTTP success"));
+        return Err(CallError::Malformed("the HTTP status is not 2xx"));
     }
     match stream.trailers().await.map_err(broken)? {
         Some(trailers) => status(&trailers)?,
@@ -394,7 +394,7 @@ fn unframe(mut frame: Bytes) -> Result<Bytes, CallError> {
     let body = frame.split_off(FRAME_HEAD_BYTES);
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
     if head[0] != 0 || length != body.len() {
-        return Err(CallError::Malformed("compressed or cut short"));
+        return Err(CallError::Malformed("the gRPC frame is compressed or truncated"));
     }
     Ok(body)
 }

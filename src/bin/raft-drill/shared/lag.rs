@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_millis(5);
 /// Lags up to this length are not recorded, because they are within the precision of timers.
 const LAG_MIN: Duration = Duration::from_millis(3);
 
-/// When this process woke too late, and by how much.
+/// Each late wake-up of this process: its time, and the delay.
 type Late = Vec<(Instant, Duration)>;
 
 /// Wakes up every few milliseconds and notes when that was late.

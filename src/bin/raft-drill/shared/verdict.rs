@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_gap_is_inconclusive_only_if_lag_explains_the_excess() {
+    fn long_write_gap_is_inconclusive_only_if_scheduling_lag_explains_it() {
         assert_eq!(gap("", 40.0, 90.0, 50), Ok(()));
         let code = |gap_ms, lag_ms| gap("", gap_ms, lag_ms, 50).map_err(|why| why.exit_code());
         assert_eq!(code(90.0, 10.0), Err(1));

@@ -69,7 +69,7 @@ impl Container {
         output.status.success().then_some(()).ok_or_else(failed)
     }
 
-    /// Why writes to the disk below `directory` cannot be slowed.
+    /// Why the disk that holds `directory` cannot be throttled, or `None` if it can.
     pub fn disk_obstacle(&self, directory: &Path) -> Option<String> {
         self.disk_limit(directory).err()
     }

@@ -22,7 +22,7 @@ pub struct Round {
     pub return_gap_ms: f64,
     /// The longest gap between acknowledged writes at any single non-faulty member in the round.
     pub survivors_gap_ms: f64,
-    /// The probe's worst scheduling lag, which limits the accuracy of the gaps.
+    /// The probe's worst scheduling lag, which limits the accuracy of the measured write gaps.
     pub own_lag_ms: f64,
     /// Unacknowledged writes, including those to the faulty member.
     pub failed_writes: u64,
@@ -56,7 +56,8 @@ impl Round {
         )
     }
 
-    /// Checks both gaps against `limits`, and that the return caused no election.
+    /// Checks the write gaps during and after the fault against `limits`. Also checks that the
+    /// member's return caused no election.
     fn outcomes(&self, limits: GapLimits) -> [Result<(), RunError>; 3] {
         let (number, lag_ms) = (self.number, self.own_lag_ms);
         let check_gap = |when: &str, gap_ms, max: Option<u64>| {

@@ -29,7 +29,7 @@ pub struct Injection {
 pub struct Trace {
     /// The leader that had the fault.
     pub member: usize,
-    /// The leader when the fault was healed.
+    /// The member that was the leader when the fault was healed.
     pub next_leader: usize,
     /// When the fault began.
     pub injected_at: Instant,

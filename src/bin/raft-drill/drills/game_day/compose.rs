@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_non_empty_volume_blocks_a_join() {
+    fn volume_blocks_a_join_only_if_it_holds_data() {
         let volumes = r#"[{"Name":"p_node4","Size":"0B"},{"Name":"p_node5","Size":"12kB"}]"#;
         assert_eq!(size_in(volumes, "p_node4"), Ok(None));
         assert_eq!(size_in(volumes, "p_node5"), Ok(Some("12kB".to_owned())));

@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// `leader` and `ready` are SERVING.
+    /// The health services `leader` and `ready` both report SERVING.
     Leads,
     /// `ready` is SERVING.
     Ready,
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn health_changes_are_recorded_from_first_response() {
+    fn health_timeline_starts_at_the_members_first_response() {
         use Health::{Gone, Leads, Ready, Silent};
         let (_, timeline) = timeline_of(&[
             (0, 0, Silent),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn health_converges_when_last_member_reports_correctly() {
+    fn health_counts_as_correct_from_the_moment_all_members_report_correctly() {
         use Health::{Leads, Ready, Silent};
         let correct_since = |changes: &[(u64, usize, Health)], faulty| {
             let (start, timeline) = timeline_of(changes);

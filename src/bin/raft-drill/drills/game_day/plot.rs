@@ -33,7 +33,7 @@ pub struct Plot {
     body: String,
 }
 
-/// All plots of a report, in its order.
+/// All plots of a report, in display order.
 pub fn all(report: &GameDayReport, width: f64) -> [Plot; 3] {
     [gaps(report, width), latency(report, width), health(report, width)]
 }

@@ -153,8 +153,9 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
     let outcome = if !impact.read_back.clean() || impact.stale > 0 {
         Outcome::Failed("the cluster violated consistency".to_owned())
     } else if let Err(why) = &done.health {
-        // A member reported the wrong health for the whole timeout. Blame this host only if its lag
-        // was long, because an election caused by a short lag would have ended in time.
+        // A member reported the wrong health for the whole timeout. The step fails, unless this
+        // host's scheduling lag was long. A short lag is no excuse: any election that it caused
+        // would have ended in time.
         let lag_ms = figures.own_lag_ms;
         if impact.own_lag < HEALTH_TIMEOUT / 2 {
             Outcome::Failed(why.clone())

@@ -41,7 +41,7 @@ pub struct Runner {
     /// The health that the members report.
     pub health: HealthWatch,
     joined: Vec<Joined>,
-    /// The highest id that a machine joined under.
+    /// The highest member id given to a machine that joined during this run.
     last_id: Option<u64>,
 }
 

@@ -114,7 +114,7 @@ pub struct Gap {
 /// The findings of the read-back after a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Findings {
-    /// Acknowledged writes that were looked for.
+    /// The number of acknowledged writes that the read-back checked.
     pub checked: u64,
     /// Acknowledged writes whose key is missing, and keys with a wrong value.
     pub lost: Violations,
@@ -195,8 +195,8 @@ impl Ledger {
         }
         if revision <= write.highest_seen {
             self.stale.add(format!(
-                "member {} made a write at revision {revision} that began after revision {} was \
-                 shown",
+                "member {} acknowledged a write at revision {revision}, although revision {} was \
+                 visible before the write began",
                 id.member + 1,
                 write.highest_seen
             ));
@@ -231,8 +231,8 @@ impl Ledger {
         });
         if !good || at < expected.highest_seen {
             self.stale.add(format!(
-                "member {} answered at revision {at}, {}, to a read that began after revision {} \
-                 was shown",
+                "member {} answered a read at revision {at} ({}), although revision {} was \
+                 visible before the read began",
                 member + 1,
                 if good { "complete" } else { "without the newest write" },
                 expected.highest_seen
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn gap_includes_window_edges_and_filters_by_member() {
+    fn longest_write_gap_is_measured_for_the_given_window_and_member() {
         let (mut ledger, start, _) = three_acks();
         let at = |ms| start + Duration::from_millis(ms);
         let write = ledger.begin_write(1, at(0));
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn write_acknowledged_during_the_read_back_may_be_missing_from_it() {
+    fn write_acknowledged_during_the_read_back_is_not_reported_as_lost() {
         let (mut ledger, start, found) = three_acks();
         let acked_writes = ledger.acked_writes(0, 0..4);
         let write = ledger.begin_write(0, start);
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn revision_that_contradicts_real_time_order_is_stale() {
+    fn response_counts_as_stale_when_its_revision_contradicts_real_time_order() {
         let (mut ledger, start, found) = three_acks();
         let read = ledger.begin_read(0).unwrap();
         let [early, late] = [0, 1].map(|member| ledger.begin_write(member, start));

@@ -130,7 +130,7 @@ pub struct Impact {
     pub failed_writes: u64,
     /// The number of stale responses.
     pub stale: u64,
-    /// The result of reading back, from every member, the writes that began since the mark.
+    /// The result of reading back, from every member, the writes that began since the [`Mark`].
     pub read_back: Findings,
 }
 

@@ -79,7 +79,7 @@ impl Launcher {
         self.stage.record().probes.insert(shell.group());
         shell.role = Role::Probe;
         shell.exited().await;
-        shell.end().await.ok_or_else(|| "the shell has no exit status".to_owned())
+        shell.end().await.ok_or_else(|| "could not get the probe script's exit status".to_owned())
     }
 
     fn spawn(&self, command: &mut Command) -> Result<Application, String> {

@@ -46,8 +46,8 @@ impl Status {
         environment.split(|byte| *byte == 0).find_map(value)
     }
 
-    /// Whether this process or an ancestor has the group or token of `launch`. Ancestors are
-    /// checked because a program may clear or overwrite its environment.
+    /// Whether this process or an ancestor has the process group or the environment token of
+    /// `launch`. Ancestors are checked because a program may clear or overwrite its environment.
     pub fn descends_from(&self, launch: &Launch) -> bool {
         self.lineage().any(|process| {
             process.group == launch.group

@@ -1,4 +1,4 @@
-//! Clients that are slow to succeed again, or never do.
+//! Detects clients whose calls succeed again only long after a fault, or never.
 
 use super::{Case, Finding, Judgement, Rule, backoff_end, is_login, key_pattern, seconds};
 use crate::lab::fault::{Fault, Ms};
@@ -22,7 +22,7 @@ pub enum Recovery {
     Never,
 }
 
-/// One client's calls by the time they were sent, and the times of its successes.
+/// One client's calls, ordered by send time, and the times at which calls succeeded.
 struct History<'c, 'r> {
     calls: &'c [&'r Call],
     successes: Vec<Ms>,
@@ -46,7 +46,7 @@ impl<'c, 'r> History<'c, 'r> {
 }
 
 impl<'r> Case<'r> {
-    /// For each fault, the longest wait of each client.
+    /// For each fault, each client's longest wait for a successful call.
     pub(super) fn waits(&self) -> Vec<Vec<(Recovery, Arc<str>)>> {
         let histories: Vec<History> =
             self.calls.values().map(|calls| History::new(calls)).collect();
@@ -123,7 +123,7 @@ impl<'r> Case<'r> {
         let effort = efforts.max_by_key(|effort| length(effort))?;
         let time = Some(length(effort)).filter(|time| *time > self.limit)?;
         let what = format!("No call succeeded for {}, although the cluster served.", seconds(time));
-        let doubt = (!self.clings(effort)).then_some("it failed at a healthy member too");
+        let doubt = (!self.clings(effort)).then_some("calls failed at a healthy member too");
         let finding = Finding::at_call(Rule::Stalled, effort[0], what, doubt);
         Some(Finding { at: finding.at.max(window.start), ..finding })
     }
@@ -169,8 +169,8 @@ impl<'r> Case<'r> {
         if self.contends_since(last) {
             return None;
         }
-        // If the client's keep-alives or watches still succeed, blame it only if its calls were
-        // regular. It may call only on demand, or now be waiting for a lock.
+        // A client whose keep-alives or watches still succeed is reported only if it used to call
+        // at regular intervals. Otherwise it may call only on demand, or now be waiting for a lock.
         let lives = history.next_success(last.ended + self.limit).is_some();
         let beats = pauses.iter().filter(|gap| (pause / 2..=pause * 2).contains(gap)).count();
         let has_rhythm = pause <= RHYTHM_MAX && beats * 3 >= pauses.len() * 2;
@@ -198,8 +198,8 @@ impl<'r> Case<'r> {
             _ => return None,
         };
         let what = format!(
-            "The client was busy until the fault. In the {} of service that followed, none of its \
-             reads or writes succeeded.",
+            "The client was busy until the fault. Afterwards none of its reads or writes \
+             succeeded, although the cluster was available for {}.",
             seconds(absence)
         );
         let call = failure.copied().unwrap_or(last);

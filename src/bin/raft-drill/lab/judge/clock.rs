@@ -11,7 +11,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock that is also stopped during `pauses` and after the end of the run.
+    /// Creates a clock that runs while the cluster is available, except during `pauses` and after
+    /// the end of the run.
     pub fn new(record: &Record, pauses: impl IntoIterator<Item = Range<Ms>>) -> Self {
         let mut times = record.serving.clone();
         for pause in pauses.into_iter().chain(std::iter::once(record.end..Ms::MAX)) {
@@ -38,7 +39,8 @@ impl Clock {
         self.reading(time.end).saturating_sub(self.reading(time.start))
     }
 
-    /// When the clock has run for `span` since `from`, if it ever does.
+    /// The time at which this clock has advanced by `span` since `from`, or `None` if it never
+    /// does.
     pub fn after(&self, from: Ms, span: Ms) -> Option<Ms> {
         let goal = self.reading(from) + span;
         let is_short = |(time, before): &(Range<Ms>, Ms)| before + (time.end - time.start) < goal;

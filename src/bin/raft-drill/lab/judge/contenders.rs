@@ -1,4 +1,4 @@
-//! Contenders for a lock that wait behind their own key, or never renew their lease.
+//! Detects lock contenders that wait behind their own key, or never renew their lease.
 
 use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::leases::of_lease;
@@ -8,14 +8,14 @@ use crate::lab::fault::Ms;
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 
-/// The time that a client gets to abandon a lease after an error. A keep-alive within it may
-/// already have been in flight.
+/// The time that a client gets to stop renewing a lease after an error. A keep-alive seen within
+/// this time is ignored, because it may already have been in flight.
 const ABANDONED_WITHIN: Ms = 1000;
 
 impl Case<'_> {
     pub(super) fn judge_contenders(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
-        // Map each lease and key to the first attempt at its put, or to `None` if any attempt got a
-        // response.
+        // Find the puts that never got a response. Each (lease, key) pair maps to the first
+        // attempt, or to `None` if any attempt was answered.
         let mut unanswered = BTreeMap::<(i64, &[u8]), Option<&Call>>::new();
         for call in leased_keys.leases.values().flat_map(|lease| &lease.calls) {
             let first = unanswered.entry((call.lease, &call.key)).or_insert(Some(call));
@@ -70,8 +70,8 @@ impl Case<'_> {
         Some(Finding { at: put.ended, ..finding })
     }
 
-    /// `lease-not-renewed`: the first of the `tenures` expires without any keep-alive, and its
-    /// holder shows no sign of knowing that.
+    /// `lease-not-renewed`: the lock holder `tenures[0]` sends no keep-alive, so its lease expires.
+    /// The holder shows no sign of noticing the expiry.
     fn unrenewed(&self, tenures: &[Tenure]) -> Option<Finding> {
         let Tenure { leased_key, lease, .. } = tenures[0];
         let (client, end) = (&lease.renewed.client, leased_key.end.filter(|_| leased_key.is_lost)?);
@@ -92,7 +92,7 @@ impl Case<'_> {
              neither released the lock nor asked for it again.",
             leased_key.put.lease, lease.renewed.ttl_s
         );
-        let doubt = Some("it may have finished its work in time");
+        let doubt = Some("the client may have finished its work before the lease expired");
         let finding = of_lease(Rule::LeaseNotRenewed, lease, end.at, what, doubt);
         Some(Finding { key: end.key.clone(), ..finding })
     }

@@ -60,7 +60,7 @@ pub fn changes_by_keys<'r>(
 struct Observations {
     /// When each revision was first delivered.
     events: HashMap<i64, Ms>,
-    /// When reads were sent, in order, each with the highest revision read so far.
+    /// For each read, in order: its send time, and the highest revision read up to then.
     reads: Vec<(Ms, i64)>,
 }
 
@@ -94,8 +94,8 @@ impl<'r> Knowledge<'r> {
         let listed: BTreeSet<_> =
             listings.flat_map(|call| call.reads.iter().map(|keys| (&call.client, keys))).collect();
         for call in reads {
-            // Ignore a count-only read if the client also reads the range's values, which a count
-            // does not refresh.
+            // Ignore a count-only read if the client reads the same range's values at other times.
+            // Such a client needs the values, and a count does not update them.
             let informs = |keys: &&Keys| !call.is_count || !listed.contains(&(&call.client, *keys));
             for keys in call.reads.iter().filter(informs) {
                 let ranges = this.clients.entry(&call.client).or_default();

@@ -10,7 +10,7 @@ use std::ops::Range;
 pub const NOTICED_WITHIN: Ms = 500;
 
 pub struct Lease<'r> {
-    /// The calls that name the lease, by the time they were sent.
+    /// The calls that refer to the lease, ordered by send time.
     pub calls: Vec<&'r Call>,
     /// The grant, or the latest keep-alive that succeeded.
     pub renewed: &'r Call,
@@ -31,7 +31,7 @@ impl Lease<'_> {
     }
 }
 
-/// A key, for as long as it was attached to one lease.
+/// The period during which one key was attached to one lease.
 pub struct LeasedKey<'r> {
     pub put: &'r Change,
     /// The change that detached the key: its deletion, or a put without this lease.
@@ -40,7 +40,7 @@ pub struct LeasedKey<'r> {
     pub is_lost: bool,
     /// Whether the key was put in a transaction with a comparison, as a lock's key is.
     pub is_guarded: bool,
-    /// The key stands in the queue of a lock or an election.
+    /// Whether the key is in the queue of a lock or an election.
     pub is_queued: bool,
 }
 

@@ -7,7 +7,8 @@ use crate::lab::fault::{Kind, Ms};
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The least time in which a client can be expected to give up on a member, and renew at another.
+/// The minimum time that a client is given to abandon a faulty member and renew its lease at
+/// another member.
 const FAILOVER: Ms = 3000;
 
 /// What a client has done with leases.
@@ -135,8 +136,9 @@ impl Case<'_> {
         for leased_key in &leased_keys.all {
             let key = &leased_key.put.key[..];
             let Some(lease) = leased_keys.leases.get(&leased_key.put.lease) else { continue };
-            // Expect the client to restore the key if a fault interrupted its keep-alives. If this
-            // lease was never renewed, expect that only if an earlier lease of the key was.
+            // The client is expected to put the key again if a fault interrupted its keep-alives.
+            // If the client never renewed this lease, that is expected only if it renewed an
+            // earlier lease of the same key.
             let is_wanted = if lease.is_kept() { self.is_hit(lease) } else { kept.contains(key) };
             kept.extend(lease.is_kept().then_some(key));
             let Some(end) = leased_key.end.filter(|_| leased_key.is_lost && is_wanted) else {
@@ -188,8 +190,8 @@ impl Case<'_> {
             return None;
         }
         let what = format!(
-            "The key was deleted when lease {:x} expired. In the {} of service that followed, it \
-             was not put again.",
+            "The key was deleted when lease {:x} expired. It was not put again, although the \
+             cluster was then available for {}.",
             leased_key.put.lease,
             seconds(time)
         );
@@ -197,7 +199,8 @@ impl Case<'_> {
         // another client put them, as happens with a lock.
         let is_own_return = has_recovered && usage.last_grant > lease.renewed.ended;
         let doubt = is_own_return.then_some("other keys of that lease were put again");
-        let doubt = doubt.or(leased_key.is_queued.then_some("it may no longer need this lock"));
+        let doubt =
+            doubt.or(leased_key.is_queued.then_some("the client may no longer need this lock"));
         let finding = of_lease(Rule::RegistrationLost, lease, at, what, doubt);
         Some(Finding { key: leased_key.put.key.clone(), ..finding })
     }
@@ -208,8 +211,8 @@ impl Case<'_> {
     /// have let the lease expire on purpose.
     fn stopped(&self, lease: &Lease, expiry: Ms, usage: &LeaseUsage) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
-        // The client knows of the expiry if a keep-alive was answered, or if it retried until the
-        // expiry.
+        // Assume that the client knows of the lease's expiry if a member answered one of its
+        // unsuccessful keep-alives, or if the client kept retrying until the expiry.
         let is_final = |call: &&&Call| {
             call.ending == Ending::Answered || call.sent + 2 * NOTICED_WITHIN >= expiry
         };
@@ -222,8 +225,8 @@ impl Case<'_> {
             return None;
         }
         let what = format!(
-            "Lease {:x} expired. In {} of service, the client neither renewed it nor asked for a \
-             new one.",
+            "Lease {:x} expired. The client neither renewed it nor asked for a new one, although \
+             the cluster was available for {}.",
             renewed.lease,
             seconds(time)
         );
@@ -237,7 +240,7 @@ impl Case<'_> {
         Some(of_lease(Rule::KeepAliveStopped, lease, at, what, doubt))
     }
 
-    /// Whether the lab itself has ended the lease, which no client can prevent.
+    /// Whether the lease expired because the lab withheld keep-alives. No client can prevent that.
     fn is_withheld(&self, expiry: Ms) -> bool {
         [expiry, expiry.saturating_sub(NOTICED_WITHIN)].into_iter().any(|at| {
             let fault = fault_at(self.record, at);

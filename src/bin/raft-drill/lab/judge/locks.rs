@@ -12,16 +12,17 @@ use crate::lab::traffic::{Call, Change, Ending, directory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The time that a holder gets to detect the loss of its lock. Go's session checks once a second.
+/// The time that a holder gets to detect the loss of its lock. A session of etcd's Go client checks
+/// its lease once a second.
 const GRACE: Ms = 2000;
-/// How many later holders to compare with a deposed holder. While keep-alives are withheld, the
-/// first successors soon lose the lock too.
+/// How many of a lock's later holders are checked for overlap with a deposed holder. One is not
+/// enough: while keep-alives are withheld, the first successors soon lose the lock too.
 const SUCCESSORS: usize = 8;
 /// Two writers count as concurrent if they alternate more often than this, not counting changes of
 /// the lock's holder.
 const TURNS: usize = 4;
 
-/// The time in which one lease held a lock.
+/// The period during which one lease held a lock.
 pub struct Tenure<'h, 'r> {
     pub leased_key: &'h LeasedKey<'r>,
     pub lease: &'h Lease<'r>,
@@ -48,7 +49,7 @@ impl Tenure<'_, '_> {
     }
 }
 
-/// The writes without a lease, by the time they were sent.
+/// The writes without a lease, ordered by send time.
 struct Writes<'r>(Vec<&'r Call>);
 
 impl<'r> Writes<'r> {
@@ -62,9 +63,10 @@ fn key_patterns<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>>
     writes.map(|write| key_pattern(&write.key)).collect()
 }
 
-/// For each possible lock, returns whether it is certainly a lock, and its tenures in order. Leased
-/// keys in a directory that clients list are uncertain: they may be a queue that the clients sort
-/// themselves, or just registrations.
+/// For each possible lock, returns whether it is certainly a lock, and its successive holders.
+///
+/// If clients merely list a directory of leased keys, that directory is not certainly a lock. It
+/// may be a lock queue that the clients sort themselves, or just service registrations.
 pub fn locks<'h, 'r>(
     record: &Record,
     leased_keys: &'h LeasedKeys<'r>,
@@ -146,9 +148,9 @@ impl Case<'_> {
         let is_of = |tenure: &Tenure, write: &Call| {
             write.client == tenure.lease.renewed.client && (client != rival || tenure.uses(write))
         };
-        // If both contenders have the same name, require that `new` has also called the write's
-        // member. A client has one connection per member, so a second connection proves a second
-        // client.
+        // Contenders with the same name may be one client. They count as two only if `new` has also
+        // called the member that received the write. A client has one connection per member, so a
+        // second connection proves a second client.
         let is_apart = |write: &Call| {
             let is_twin = |call: &&Call| call.member == write.member && call.sent < write.sent;
             client != rival || new.lease.calls.iter().any(is_twin)
@@ -185,7 +187,7 @@ impl Case<'_> {
             .filter_map(|write| Some((weigh(write)?, write)))
             .min_by_key(|(doubt, _)| doubt.is_some())?;
         let what = format!(
-            "The client wrote without a comparison {} after it had lost {} with its lease, while \
+            "The client made an unconditional write {} after its lock key {} had expired, while \
              {rival} held {}.",
             seconds(write.sent - old.time().end),
             quoted(&old.leased_key.put.key),
@@ -197,8 +199,8 @@ impl Case<'_> {
     /// `deposed-holder`: keys have one writer before a lock is lost, and two alternating writers
     /// afterwards.
     ///
-    /// This distinguishes contenders by the content of their writes, for when names and connections
-    /// do not.
+    /// This check tells the writers apart by what they write. It covers contenders that cannot be
+    /// told apart by name or connection.
     fn turns(&self, old: &Tenure, later: &[Tenure], writes: &Writes) -> Option<Finding> {
         let shapes = |time: Range<Ms>| {
             let mut shapes: BTreeMap<Vec<u8>, Vec<(u64, &Call)>> = BTreeMap::new();
@@ -213,8 +215,8 @@ impl Case<'_> {
         let Range { start, end } = self.aftermath(old);
         let time = start..end.min(start + self.limit);
         let holder_changes = later.iter().take_while(|new| new.start.at < time.end).count();
-        // Leave out the end of the tenure: the loss is recorded late, so the next holder may
-        // already be writing.
+        // Ignore writes just before `old` lost the lock. The loss is recorded with a delay, so they
+        // may already come from the next holder.
         let before = shapes(old.time().start..old.time().end.saturating_sub(GRACE / 2));
         shapes(time).into_iter().find_map(|(pattern, mut after)| {
             let held = before.get(&pattern).filter(|held| held.len() > 2)?;

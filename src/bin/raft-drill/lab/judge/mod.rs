@@ -92,7 +92,7 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     for earlier in &record.course.findings {
         let is_proved = |finding: &Finding| finding.is_like(earlier) && finding.doubt.is_none();
         if !judgement.findings.iter().any(is_proved) {
-            let what = format!("{} That changed only after the next fault.", earlier.what);
+            let what = format!("{} The client recovered only after the next fault.", earlier.what);
             judgement.findings.push(Finding { what, ..earlier.clone() });
         }
     }
@@ -158,7 +158,8 @@ struct Case<'r> {
     record: &'r Record,
     /// The recovery timeout: how long a client may take to recover.
     limit: Ms,
-    /// Counts the time in which some member would have served any request of any instance.
+    /// Counts the time in which the cluster was available for all requests of all application
+    /// instances.
     served: Clock,
     /// Counts the time in which a client can be blamed for not calling. This is `served` minus
     /// backoffs, instance starts, and `silent` and `freeze` faults. During those faults, the proxy
@@ -272,7 +273,8 @@ impl<'r> Case<'r> {
         })
     }
 
-    /// How much time `client` had to recover between `from` and its exit, on the `fair` clock.
+    /// How much time `client` had to recover between `from` and its exit. Only time in which the
+    /// client was expected to call counts (the `fair` clock).
     fn chance_since(&self, client: &str, from: Ms) -> Ms {
         self.fair.during(from..self.exit_after(client, from))
     }
@@ -319,14 +321,14 @@ pub fn is_login(call: &Call) -> bool {
     call.method == Method::Authenticate && call.ending == Ending::Answered
 }
 
-/// Whether `call` still waits for a lock.
+/// Whether `call` was still waiting for a lock at the end of the run.
 fn is_waiting(call: &Call, record: &Record) -> bool {
     call.method.queues() && call.ended >= record.end
 }
 
-/// The exit time of each client whose process was replaced. A process that exits without a
-/// replacement is omitted and so still judged. Otherwise a healthy process of the same program
-/// would hide its crash.
+/// The exit time of each client whose process was replaced by a new one. A process that exits
+/// without a replacement is omitted, so the rules still expect it to recover. Otherwise a healthy
+/// process of the same program would hide the crash.
 fn exits(record: &Record) -> BTreeMap<&str, Ms> {
     // Processes are ordered by start time, so the map keeps the newest of each program.
     let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())

@@ -6,8 +6,8 @@ use crate::lab::fault::Ms;
 use crate::lab::finding::RISES_PROVED;
 use crate::lab::traffic::Watch;
 
-/// The watch count must rise this often for a warning. A single extra watch may belong to a
-/// component that started late.
+/// A client gets a warning once its watch count has risen this many times. One rise is not enough:
+/// the extra watch may belong to a component that started late.
 const RISES_SUSPECT: usize = 2;
 
 impl Case<'_> {
@@ -22,8 +22,8 @@ impl Case<'_> {
             watches.iter().filter(is_open)
         };
         let (usual, count) = (open(self.first_fault()).count(), open(exit).count());
-        // Require all open watches to be old. A count that is still growing at the end is not
-        // caused by the faults.
+        // Report nothing if any open watch was created recently. A watch count that is still
+        // growing at the end is not caused by the faults.
         let is_old = |watch: &&Watch| self.served.during(watch.requested..exit) > self.limit / 2;
         if usual == 0 || count < usual + RISES_SUSPECT || !open(exit).all(is_old) {
             return None;
@@ -36,8 +36,8 @@ impl Case<'_> {
             if next > level {
                 match (has_failed, follows_failure) {
                     (true, _) => rises.push(window.start),
-                    // This rise may be a late effect of the previous fault. Suppress a warning, but
-                    // keep a proved finding.
+                    // The watch count may have risen as a late effect of the previous fault. So
+                    // report only a proved finding, and no mere warning.
                     (false, true) => rises_min = RISES_PROVED,
                     (false, false) => return None,
                 }
@@ -47,7 +47,7 @@ impl Case<'_> {
         }
         let what = format!(
             "The client had {usual} of these watches before the faults, and {count} after them. \
-             The number rose with {} faults.",
+             The number rose after {} of the faults.",
             rises.len()
         );
         let doubt = (rises.len() < RISES_PROVED).then_some("the extra watches may be intended");

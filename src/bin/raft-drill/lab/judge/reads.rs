@@ -1,4 +1,4 @@
-//! Reads that returned an older state than the client had seen before.
+//! Detects reads that returned an older state than the client had seen before.
 
 use super::knowledge::changes_by_keys;
 use super::{Case, Finding, Judgement, Rule};
@@ -6,8 +6,8 @@ use crate::lab::fault::{Ms, member_name};
 use crate::lab::traffic::{Call, Change, Keys};
 use std::collections::BTreeMap;
 
-/// A response counts as rejected if the client rereads at another member in less than 1/`HASTE` of
-/// its previous pause.
+/// A client is assumed to have rejected a response if it quickly repeats the read at another
+/// member. "Quickly" means this many times sooner than its previous interval between reads.
 const HASTE: Ms = 4;
 
 impl Case<'_> {
@@ -46,8 +46,8 @@ impl Case<'_> {
                 next.member != reads[at].member && HASTE * rest < pause
             })
         };
-        // A quick second read is no sign of rejection if the client often does the same after fresh
-        // responses.
+        // A quick reread at another member normally shows that the client rejected a stale
+        // response. That does not hold if the client often rereads after fresh responses too.
         let is_fresh = |at: &usize| reads[*at].revision >= reads[at - 1].revision;
         let is_habit =
             (1..reads.len()).filter(is_fresh).filter(|at| is_hasty(*at)).count() > reads.len() / 10;
@@ -56,7 +56,8 @@ impl Case<'_> {
         let mut earlier = by_end.into_iter().peekable();
         let (mut newest, mut findings) = (None::<&Call>, Vec::new());
         for (at, read) in reads.iter().enumerate() {
-            // Only a response that arrived before this read was sent is known to be earlier.
+            // Compare this read only with responses that arrived before it was sent. Concurrent
+            // reads have no known order.
             while let Some(done) = earlier.next_if(|done| done.ended < read.sent) {
                 let is_over = |old: &&Call| self.exit_after(&old.client, old.sent) < done.sent;
                 newest = newest
@@ -68,7 +69,8 @@ impl Case<'_> {
             else {
                 continue;
             };
-            // An older revision does no harm unless these keys changed in between.
+            // A read at an older revision is harmless unless the keys changed between that revision
+            // and the newest one that the client has seen.
             let unseen =
                 changes.get(changes.partition_point(|change| change.revision <= read.revision));
             if !read.is_serializable || unseen.is_none_or(|change| change.revision > seen.revision)

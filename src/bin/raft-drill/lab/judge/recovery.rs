@@ -1,6 +1,6 @@
-//! Decides whether the application has recovered from the latest fault. The next fault waits for
-//! the recovery, up to the recovery timeout, because it could otherwise hide a failure or miss a
-//! disconnected client.
+//! Decides whether the application has recovered from the latest fault. The lab delays the next
+//! fault until then, up to the recovery timeout. A fault injected too early could hide a failure,
+//! or have no effect on a client that is still disconnected.
 
 use super::clock::Clock;
 use super::leased_keys::LeasedKeys;
@@ -33,7 +33,8 @@ pub fn is_pending(record: &Record, limit: Ms) -> bool {
         || absences(record, 0).iter().any(has_time)
 }
 
-/// The proved findings of the `ABSENCES` rules that the latest fault has caused.
+/// The proved findings about clients that have not recovered from the latest fault (see
+/// `ABSENCES`).
 pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
     absences(record, limit)
         .into_iter()
@@ -46,8 +47,8 @@ pub(super) fn is_fresh(record: &Record, finding: &Finding) -> bool {
     record.faults.last().is_some_and(|fault| finding.at >= fault.from)
 }
 
-/// The findings of the `ABSENCES` rules. A `limit` of 0 yields every client that has not recovered
-/// yet.
+/// The findings about clients that have not recovered within `limit` (see `ABSENCES`). A `limit` of
+/// 0 yields every client that has not recovered yet.
 pub(super) fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
     if record.blind_spot.is_some() {
         return Vec::new();

@@ -1,8 +1,8 @@
-//! Clients that wait for a dead member, instead of calling another.
+//! Detects clients that wait for a dead member, instead of calling another.
 //!
-//! The proxy cannot record a refused connection, so the evidence is that a regular client stops
-//! calling. Accepting and resetting such connections is no alternative, because clients handle a
-//! reset differently from a refusal.
+//! The proxy cannot record a refused connection. So the evidence is that a client which called
+//! regularly stops calling. The proxy must not accept and reset such connections instead, because
+//! clients handle a reset differently from a refusal.
 
 use super::{Case, Judgement, Recovery, backoff_end, seconds};
 use crate::lab::fault::{Fault, Ms, member_name};
@@ -11,8 +11,8 @@ use crate::lab::traffic::{Call, Method};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A client counts as regular if it has at least this many voluntary pauses between calls,
-/// totalling at least `BUSY_FOR`.
+/// A client counts as calling regularly if it paused between calls at least this many times without
+/// a fault forcing it to. These pauses must total at least `BUSY_FOR`.
 const PAUSES_MIN: usize = 2;
 const BUSY_FOR: Ms = 900;
 /// The tolerance between the recorded start or end of a fault and the moment its member stops or
@@ -114,8 +114,8 @@ impl<'r> Case<'r> {
         );
         let finding =
             Finding { at: time.start, ..Finding::at_call(Rule::Stalled, last, what, None) };
-        // Count the next call as a retry only within the longest backoff, which equals the fault's
-        // duration.
+        // The next call counts as a retry only if it follows the fault's end within the longest
+        // plausible backoff, which is the fault's duration.
         let has_returned = next.is_some_and(|next| next.sent <= 2 * fault.to - fault.from);
         (has_returned && is_harmed && length > self.limit).then_some(finding)
     }

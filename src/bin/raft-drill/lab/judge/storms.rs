@@ -11,11 +11,12 @@ use std::sync::Arc;
 /// A gap between two attempts counts as backoff only above this length. Shorter gaps are processing
 /// time.
 const PAUSE_MIN: Ms = 10;
-/// A failure slower than this counts as backoff.
+/// An attempt that takes longer than this to fail is not counted towards a retry storm, because its
+/// duration acts as backoff.
 const ATTEMPT_MAX: Ms = 100;
 const PER_SECOND_MIN: usize = 80;
-/// The allowed rate of reconnects for each connection that the process had at its peak. The lab
-/// cannot tell which connection an attempt replaces.
+/// The allowed reconnects per second and connection. The limit is multiplied by the process's peak
+/// connection count, because the lab cannot tell which connection an attempt replaces.
 const PER_SECOND_AND_CONNECTION: usize = 40;
 
 const DOUBT: &str = "the attempts may come from many callers that each back off";

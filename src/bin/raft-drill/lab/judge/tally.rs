@@ -27,7 +27,7 @@ pub struct Tally {
     pub leases_ended: usize,
     /// Keys that were deleted because a fault made their lease expire.
     pub keys_lost: usize,
-    /// Holders of a lock who lost it with their lease, and had a successor.
+    /// How many lock holders lost the lock to a successor because their lease expired.
     pub holders_deposed: usize,
     pub replies_lost: usize,
     pub serializable_reads: usize,
@@ -37,7 +37,7 @@ pub struct Tally {
     pub asks_ready: bool,
     pub asks_leads: bool,
     pub instances: usize,
-    /// The faults after which an instance began to lead.
+    /// The number of faults after which an application instance took over as leader.
     pub takeovers: usize,
 }
 
@@ -76,7 +76,9 @@ impl Tally {
             Rule::TwoLeaders if self.instances < 2 => (0, "there was only one instance"),
             Rule::TwoLeaders => (self.takeovers, "no instance took over"),
             Rule::NoLeader if self.asks_leads => return None,
-            Rule::WorkStopped => (self.regular_work, "no write was regular before the faults"),
+            Rule::WorkStopped => {
+                (self.regular_work, "no key was written regularly before the faults")
+            }
             Rule::RetryStorm => (self.calls_failed + self.watches_broken, "no call failed"),
             Rule::SelfDeadlock | Rule::LeaseNotRenewed | Rule::NoLeader => {
                 (self.locks, "no client took a lock")

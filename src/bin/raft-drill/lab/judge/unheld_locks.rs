@@ -64,8 +64,8 @@ impl Case<'_> {
             let first = refused.next()?;
             let time = self.fair.during(first.sent..refused.next_back()?.sent);
             let what = format!(
-                "For {} of service, {} had no holder, and the cluster refused each campaign. The \
-                 campaigns may use a lease that has expired.",
+                "While the cluster was available for {}, the lock {} had no holder, and the \
+                 cluster refused each campaign. The campaigns may use a lease that has expired.",
                 seconds(time),
                 quoted(lock)
             );
@@ -73,7 +73,7 @@ impl Case<'_> {
         })
     }
 
-    /// The keys that queue behind `tenure`.
+    /// The keys that wait in the lock's queue behind the holder, `tenure`.
     fn waiters<'h, 'r>(
         leased_keys: &'h LeasedKeys<'r>,
         tenure: &Tenure,

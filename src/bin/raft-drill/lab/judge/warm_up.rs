@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The traffic is steady once nothing new has appeared for this long.
 const QUIET: Ms = 3000;
-/// The longest time after a client's start for which new watches and new key patterns can postpone
-/// the first fault.
+/// New watches and new key patterns postpone the first fault, but at most until this long after the
+/// client's start.
 const GROWTH_MAX: Ms = 10_000;
 /// The longest wait for steady traffic. It starts when the last instance is first served, or
 /// without instances when the first client connects.
@@ -103,8 +103,8 @@ fn is_steady(record: &Record, now: Ms) -> bool {
             && (process.pid.is_some() || process.connections.iter().any(|n| *n > 0))
     };
     let oldest = clients.iter().filter(stays).map(|process| process.began).min();
-    // Also accept a loop of short commands. It has no long-running process, but keeps calling for
-    // longer than a setup script does.
+    // An application that runs short commands in a loop also counts as started. It has no
+    // long-running process, but keeps calling for longer than a setup script does.
     let calls: Times = record.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
     let looping = calls.spans().find(|span| span.contains(&now) && span.start + 2 * QUIET <= now);
     let since = oldest.filter(|began| began + QUIET <= now).or(looping.map(|span| span.start));
@@ -114,8 +114,8 @@ fn is_steady(record: &Record, now: Ms) -> bool {
     now >= since + GROWTH_MAX || now >= since + QUIET && !is_growing(record, now)
 }
 
-/// Whether a watch of new keys has just begun, or a recently written key pattern has too few writes
-/// to count as regular.
+/// Whether the application's traffic is still ramping up. Either a watch of new keys has just
+/// begun, or a recently written key pattern has too few writes yet to count as regular.
 fn is_growing(record: &Record, now: Ms) -> bool {
     let watches = || record.watches.iter().chain(record.open_watches.values());
     let old: BTreeSet<_> =

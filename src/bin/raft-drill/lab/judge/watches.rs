@@ -130,7 +130,8 @@ impl<'r> Series<'_, 'r> {
     }
 
     /// Picks the change to report: the first of `missed` that no client had read by the time `by`.
-    /// If all were read, returns the first with a doubt, which makes the finding a warning.
+    /// If clients had read them all, returns the first change, and a reason to downgrade the
+    /// finding to a warning.
     fn worst(
         &self,
         missed: impl Iterator<Item = &'r Change>,
@@ -202,7 +203,8 @@ impl<'r> Series<'_, 'r> {
         // keys are read meanwhile.
         let is_locked_out = retry.ending == Ending::Denied
             && case.served.during(watch.ended..retry.requested) > case.limit / 2;
-        // Polling does not count as a replacement if the client already polled while it watched.
+        // Polling does not count as a replacement for the broken watch if the client already polled
+        // while the watch was open.
         let is_habit = |change: &&Change| {
             let since = |from| knowledge.reads_since(&watch.client, &change.key, from);
             change.revision >= watch.position()
@@ -218,11 +220,12 @@ impl<'r> Series<'_, 'r> {
                 let is_early = watches().any(|watch| watch.requested < case.first_fault());
                 let is_lasting = watches().any(|watch| !watch.delivered.is_empty())
                     || is_early && case.record.course.changes_watched;
-                let doubt = doubt.or((!is_lasting).then_some("it may have waited for one event"));
+                let doubt =
+                    doubt.or((!is_lasting).then_some("the client may have wanted only one event"));
                 doubt.or(has_timed_out.then_some("the client closed the watch itself"))
             }
             None if watch.delivered.len() > 1 && self.changes.iter().any(is_habit) => {
-                Some("the client reads the keys too, as it did while it watched")
+                Some("the client polls these keys, but it already did so while the watch was open")
             }
             None if self.has_changed_since(watch) || reads_of(key) > 0 => return None,
             None if self.is_for_election(watch) => return None,
@@ -268,9 +271,9 @@ impl<'r> Series<'_, 'r> {
         // Give the client one recovery timeout after resuming to catch up by reading the keys.
         let by = case.served.after(next.requested, case.limit).filter(|by| *by < self.exit)?;
         let is_own = |change: &Change| self.own_writes.contains(&(&*watch.client, change.revision));
-        // Accept a watch that starts right after the revision of any client's read: one component
-        // may list the keys for another. This does not apply to keys that are polled anyway, where
-        // the revisions match by chance.
+        // No change is missed if the new watch starts right after the revision at which any client
+        // read the key. One component may list the keys, and another watch them. Keys that are
+        // polled anyway are exempt from this, because there the revisions match by chance.
         let was_listed_for_watch = |key: &[u8]| {
             next.names_revision
                 && knowledge.was_read_at(key, next.first - 1, watch.ended)
@@ -278,7 +281,8 @@ impl<'r> Series<'_, 'r> {
         };
         let missed =
             self.missed(watch, by, |change| change.revision < next.first).filter(|change| {
-                // Ignore the client's own writes between two uninterrupted watches, as in a test.
+                // A client's own write does not count as missed if the client ended the first watch
+                // on purpose. Test suites often write between two separate watches.
                 (is_interrupted || is_quiet || !is_own(change))
                     && !was_listed_for_watch(&change.key)
             });
@@ -311,8 +315,8 @@ impl<'r> Series<'_, 'r> {
         (count > 0).then(|| finding(Rule::EventsRepeated, watch, watch.ended, what, doubt))
     }
 
-    /// `watch-stranded`: a watch waits for longer than the recovery timeout until its dead member
-    /// returns.
+    /// `watch-stranded`: instead of moving to another member, a watch waits for its dead member for
+    /// longer than the recovery timeout.
     fn waited(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
         let case = self.case;
         let fault = fault_at(case.record, watch.ended).filter(|fault| {
@@ -323,7 +327,7 @@ impl<'r> Series<'_, 'r> {
             return None;
         }
         let mut what = format!(
-            "The watch waited for {} to return, for {} of service.",
+            "The watch waited for {} to come back, although other members were available for {}.",
             member_name(watch.member),
             seconds(time)
         );

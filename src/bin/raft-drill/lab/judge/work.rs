@@ -14,14 +14,14 @@ use std::ops::Range;
 
 /// Writes that are closer together than this count as one write.
 const BURST: Ms = 50;
-/// The number of recent pauses from which the usual pause is computed.
+/// How many recent intervals between writes or lock acquisitions determine their usual interval.
 const LATEST_PAUSES: usize = 30;
 /// Work counts as regular if it occurred this many times before the first fault, over at least
 /// `BUSY_FOR`. Work at a fixed interval also counts.
 pub const BUSY_TIMES: usize = 4;
 const BUSY_FOR: Ms = 900;
-/// Work that starts after the first fault counts as regular if it occurs this many times between
-/// two faults. The threshold is higher because recovery also causes writes.
+/// An activity that starts after the first fault counts as regular work if it occurs this many
+/// times between two faults. This is higher than `BUSY_TIMES`, because recovery also causes writes.
 const LATE_BUSY_TIMES: usize = 10;
 const TIMER_PAUSES: usize = 5;
 /// How long work may wait for an abandoned lock. This covers the default session TTL of etcd's Go
@@ -42,31 +42,33 @@ enum Kind {
 struct Beat<'r> {
     at: Ms,
     key: &'r [u8],
-    /// The write, or a call of the lock's holder.
+    /// The call that made the write. For a lock acquisition, a call of the new holder.
     call: &'r Call,
 }
 
 pub struct Work<'r> {
     kind: Kind,
-    /// The occurrences of the work, ordered by time.
+    /// The writes or lock acquisitions that make up this work, ordered by time.
     beats: Vec<Beat<'r>>,
 }
 
-/// An interruption of regular work that began at a fault.
+/// A period, beginning at a fault, in which the application's regular writes or lock acquisitions
+/// stopped.
 struct Gap<'r> {
     last: Beat<'r>,
     time: Range<Ms>,
-    /// The usual interval between two occurrences of the work.
+    /// The usual interval between two writes or lock acquisitions.
     pause: Ms,
     fault: &'r Fault,
     is_open: bool,
 }
 
 impl<'r> Case<'r> {
-    /// The usual interval between the latest `beats`, or `None` if they are not regular.
+    /// The usual interval between the latest writes or lock acquisitions in `beats`, or `None` if
+    /// they are not regular.
     fn pause(&self, beats: &[Beat]) -> Option<Ms> {
-        // Count only the pauses in which the cluster mostly served. A client's reactions to
-        // repeated lease expiries are regular too, but are not its work.
+        // Count only the intervals in which the cluster was mostly available. Otherwise a client's
+        // reactions to repeated lease expiries would be mistaken for regular work.
         let is_served =
             |time: &Range<Ms>| 2 * self.served.during(time.clone()) >= time.end - time.start;
         let latest = beats.windows(2).rev().take(LATEST_PAUSES).map(|pair| pair[0].at..pair[1].at);
@@ -93,8 +95,8 @@ impl<'r> Case<'r> {
             let is_regular = self.pause(&work.beats).is_some();
             judgement.tally.regular_work += usize::from(is_regular && work.kind != Kind::Share);
             for gap in self.gaps(work) {
-                // Skip this gap if it is already reported, by this rule or by a rule about failed
-                // calls.
+                // Skip this interruption of work if it is already reported, either as
+                // `work-stopped` or by a rule about failed calls.
                 let is_known = judgement.findings.iter().any(|finding| {
                     let is_same = finding.rule == Rule::WorkStopped && finding.key == gap.last.key
                         || matches!(finding.rule, Rule::Stalled | Rule::NeverRecovered)
@@ -111,7 +113,7 @@ impl<'r> Case<'r> {
         }
     }
 
-    /// Whether some work is overdue, and still has time to resume.
+    /// Whether some regular write or lock acquisition is overdue, but still has time to resume.
     pub(super) fn awaits_work(&self, leased_keys: &LeasedKeys<'r>) -> bool {
         let gaps =
             self.work(leased_keys).iter().flat_map(|work| self.gaps(work)).collect::<Vec<_>>();
@@ -129,8 +131,8 @@ impl<'r> Case<'r> {
         let mut writers = BTreeMap::<Vec<u8>, BTreeSet<&str>>::new();
         for (client, calls) in &self.calls {
             let queues = |call: &Call| self.record.queues.contains(directory(&call.key));
-            // Do not track a lock contender's work individually: it rightly stops when another
-            // contender wins.
+            // Do not expect regular writes from an individual lock contender, which rightly stops
+            // writing when another contender wins.
             let contends = calls
                 .iter()
                 .any(|call| queues(call) || call.method == Method::Txn && call.lease != 0);
@@ -168,8 +170,8 @@ impl<'r> Case<'r> {
         all.into_iter().filter_map(work).collect()
     }
 
-    /// The gaps in `work` that may be too long. Stops at the first gap that no fault caused, which
-    /// shows that the work also pauses by itself.
+    /// The interruptions of `work` that may be too long. The search stops at the first interruption
+    /// that no fault caused, because the application evidently also pauses by itself.
     fn gaps(&self, work: &Work<'r>) -> Vec<Gap<'r>> {
         let (first_fault, mut gaps) = (self.first_fault(), Vec::new());
         for (index, last) in work.beats.iter().enumerate() {
@@ -198,9 +200,11 @@ impl<'r> Case<'r> {
         self.limit + 2 * gap.pause
     }
 
-    /// The longest stretch of `time`, on the `calm` clock, in which no abandoned lock blocked the
-    /// work. A correct client that cannot release its lock lets the lease expire, and the others
-    /// must wait.
+    /// The longest part of `time` in which the application was not waiting for an abandoned lock.
+    /// Only time between faults counts (the `calm` clock).
+    ///
+    /// Such waits are excused because a correct client that cannot release its lock lets the lease
+    /// expire, and other clients must wait for that.
     fn idle_time(&self, time: &Range<Ms>, leased_keys: &LeasedKeys) -> Ms {
         let mut queues = BTreeSet::new();
         let abandonment = |leased_key: &LeasedKey| {
@@ -230,7 +234,8 @@ impl<'r> Case<'r> {
         longest.max(self.calm.during(free_since..time.end))
     }
 
-    /// For how long the work's own calls waited at one faulty member, while the cluster served.
+    /// How long the client's calls during `gap` were stuck at one faulty member, while the cluster
+    /// was available.
     fn stuck_time(&self, gap: &Gap) -> Option<Ms> {
         let (pattern, mut stuck) =
             (key_pattern(gap.last.key), self.calls_of(&gap.last.call.client).to_vec());
@@ -243,7 +248,8 @@ impl<'r> Case<'r> {
         self.clings(&stuck).then(|| self.served.during(stuck[0].sent..end))
     }
 
-    /// Whether the work went on during the fault of `gap`, and no call failed after that.
+    /// Whether `work` survived the fault blamed for `gap`: it continued after the fault began, and
+    /// no call failed from then to `until`.
     fn has_outlived_fault(&self, work: &Work, gap: &Gap, until: Ms) -> bool {
         let earlier = &work.beats[..work.beats.partition_point(|beat| beat.at <= gap.last.at)];
         let Some(latest) = earlier.last_chunk::<BUSY_TIMES>() else { return false };
@@ -274,7 +280,8 @@ impl<'r> Case<'r> {
             Kind::Lock => "The lock changed hands",
         };
         let what = format!(
-            "{what} every {} until the fault, and then not for {length} of service.",
+            "{what} every {} until the fault. That then stopped for {length} in which the cluster \
+             was available.",
             seconds(*pause)
         );
         let around = fault.from.min(time.start).saturating_sub(2000)..time.start + 2 * pause + 1500;

@@ -25,14 +25,15 @@ impl Case<'_> {
                     .push(call);
             }
             for copies in by_pattern.values() {
-                // Derive the usual number of copies from the puts that lost no response. Several
-                // instances at one address may each send the same put.
+                // Find how often the client normally sends an identical put, from the puts that
+                // lost no response. That may be more than once, because several instances can share
+                // one address.
                 let whole = copies.values().filter(|puts| !puts.iter().any(|put| is_lost(put)));
                 let mut counts: Vec<usize> = whole.map(Vec::len).collect();
                 counts.sort_unstable();
                 let Some(usual) = counts.get(counts.len() * 9 / 10) else { continue };
-                // Only exactly one extra copy counts as a retry. More copies indicate a heartbeat,
-                // which may repeat.
+                // A put counts as retried only if it was sent exactly once more than usual. A put
+                // sent even more often is probably a heartbeat, which is allowed to repeat.
                 let surplus = copies.values().filter(|puts| puts.len() == usual + 1);
                 judgement.findings.extend(surplus.filter_map(|puts| self.repeat(puts, calls)));
             }

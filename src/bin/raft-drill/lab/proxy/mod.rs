@@ -23,10 +23,10 @@ use tokio_rustls::TlsAcceptor;
 const READ_BYTES: usize = 32 << 10;
 /// The proxy stops reading from a sender once this many bytes are queued in its direction.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
-/// The pause after `listen` or `accept` fails, as they do without file descriptors.
+/// The pause after `listen` or `accept` fails, for example because file descriptors ran out.
 const BACKOFF: Duration = Duration::from_millis(10);
-/// The pause before a reset, in which the client can read the bytes already sent. Otherwise its
-/// next write would fail first.
+/// The pause before the proxy resets a connection, so that the client can read the bytes already
+/// sent. Without it, the client would fail on its next write before reading them.
 const DRAIN: Duration = Duration::from_millis(20);
 
 const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trust the CA in \
@@ -36,8 +36,8 @@ const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trus
 #[derive(Clone)]
 pub enum Caller {
     Client(Option<TlsAcceptor>),
-    /// A probe. The proxy applies no faults to it, because the application would be blamed for its
-    /// failure.
+    /// A `--ready` or `--leads` probe. The proxy applies no faults to it, because a failed probe
+    /// would be blamed on the application.
     Probe(Option<TlsAcceptor>),
     Member(usize),
     /// An unidentified etcd member. The value lists all members' advertised peer ports.
@@ -216,7 +216,7 @@ async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()
 /// Copies one direction of a connection until it closes. A fault that holds bytes back also delays
 /// the close. `hop` determines the direction from the bytes just read.
 ///
-/// The tap sees a request when the client sends it, and a response when the client gets it.
+/// `tap` records a request when the client sends it, and a response when the client receives it.
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
@@ -232,8 +232,8 @@ async fn pump(
         let hop = hop(fresh);
         let is_request = matches!(hop, Hop::Request(_));
         active.mark_unchanged();
-        // Run the tap before looking up the faults, because a client's first request assigns it to
-        // an instance.
+        // Let `tap` parse the request before looking up the faults. A client's first request
+        // assigns the client to an application instance, which a fault may target.
         let fresh = if is_request { lock(tap).request(fresh) } else { fresh.to_vec() };
         if is_request && lock(tap).has_lost_request() {
             return Err(io::ErrorKind::ConnectionReset.into());

@@ -21,7 +21,8 @@ struct Candidates {
 }
 
 enum Owner {
-    /// The lab's load, a probe, or a caller that has gone before the search.
+    /// The connection belongs to the lab's background load, to a probe, or to a caller that has
+    /// already disconnected.
     Nobody,
     Application(Status, Option<InstanceId>),
 }

@@ -61,7 +61,7 @@ fn of_watch(watch: &Watch, end: Ms) -> impl Iterator<Item = Line> {
         .chain((watch.ended < end).then_some(ending))
 }
 
-/// The lines that are nearest to `at`. Equal lines in a row count as one.
+/// Selects the lines whose times are nearest to `at`. Consecutive equal lines count as one.
 fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
     let time = at.saturating_sub(BEFORE.time)..at + AFTER.time;
     let mut lines: Vec<Line> = lines.filter(|(when, _)| time.contains(when)).collect();

@@ -14,7 +14,7 @@ const OWN_STYLE: &str = include_str!("report.css");
 /// The time axis has at most this many labels, which fit on a phone.
 const TICKS_MAX: Ms = 5;
 
-/// A bar in a lane: its class in the style sheet, and its label.
+/// The CSS class and the label of a bar in the timeline.
 #[derive(Clone, Copy, PartialEq)]
 struct Paint {
     class: &'static str,

@@ -20,10 +20,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-const WAIT: &str =
-    "The wait is the longest time that any client waited for a success, while the cluster served.";
-const DOWN: &str = "Down is the time in which no instance was ready, while the cluster served. The \
-                    time in which the cluster could not serve either is in brackets.";
+const WAIT: &str = "The wait is the longest time that any client waited for a successful call \
+     while the cluster was available.";
+const DOWN: &str = "Down is the time in which the cluster was available, but no instance was \
+     ready. Downtime during which the cluster was unavailable too is in brackets.";
 const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
                         A dash means that the leader stayed, and \"none\" that no instance led.";
 
@@ -36,8 +36,8 @@ pub struct Report<'r> {
     pub title: String,
     /// The base URL of the manual.
     pub manual: Option<&'r str>,
-    /// For each of the verdict's charges, an introductory sentence and a command that reproduces
-    /// it. Both are empty if no fault was injected.
+    /// For each group of findings in the verdict: an introductory sentence, and a command that
+    /// reproduces the findings. Both are empty if no fault was injected.
     pub repeats: Vec<(String, String)>,
 }
 
@@ -84,7 +84,8 @@ impl<'r> Report<'r> {
         [("report.html", self.render(Self::write_html)), ("junit.xml", self.junit())]
     }
 
-    /// Each fault with its wait, downtime and takeover time, as JSON for the API.
+    /// Each fault as JSON for the API, with the slowest client's wait, the application's downtime
+    /// and the takeover time.
     pub fn faults(&self) -> Vec<Value> {
         let fault = |fault: &Fault| {
             let (wait, downtime, takeover) = self.figures(fault);
@@ -240,7 +241,8 @@ impl<'r> Report<'r> {
         lines.chain(excerpt).chain(repeat).collect::<Vec<_>>().join("\n  ")
     }
 
-    /// The slowest client's wait, the downtime and the takeover of `fault`.
+    /// The measurements for `fault`: the slowest client's wait, the application's downtime, and the
+    /// change of the application's leader.
     fn figures(&self, fault: &Fault) -> Figures {
         let Verdict { slowest, downtimes, takeovers, .. } = self.verdict;
         let wait = slowest.get(fault.id).cloned().flatten();
@@ -329,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inconclusive_run_keeps_the_word_void_for_scripts() {
+    fn report_of_an_inconclusive_run_says_void_for_compatibility_with_scripts() {
         let mut record = record(Kind::Reset);
         record.course.obstacle = Some("interrupted".into());
         let (record, verdict) = (&record, &decide(&record, &Standard::default()));

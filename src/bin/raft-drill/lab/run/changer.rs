@@ -91,9 +91,9 @@ impl Store {
         self.calls_seen = record.calls.len();
     }
 
-    /// Finds a key in `keys` that is safe to rewrite. Locks and keys updated in transactions are
-    /// not, because the application compares their revisions. One conditional write of an unleased
-    /// key is allowed, since it only created the key.
+    /// Finds a key in `keys` that is safe to rewrite. Lock keys and conditionally written keys are
+    /// unsafe, because the application compares their revisions. The exception is an unleased key
+    /// with a single conditional write, which only created the key.
     fn rewritable(&self, keys: &Keys, record: &Record) -> Option<&Vec<u8>> {
         let mut existing =
             self.existing.range(keys.key.clone()..).take_while(|key| keys.contains(key));

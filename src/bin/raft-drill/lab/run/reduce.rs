@@ -33,13 +33,13 @@ fn step(fault: &Fault, target: Option<String>) -> String {
     parts.join(":")
 }
 
-/// Formats `fault` as a step that leaves the choice of the member to the schedule. A fault of an
-/// instance keeps its target, such as `standby`.
+/// Formats `fault` as a `--scenario` step without a target member, so that the schedule picks one.
+/// A fault of an application instance keeps its target, such as `standby`.
 fn unaimed(fault: &Fault) -> String {
     step(fault, fault.instance.and(fault.aim.clone()).filter(|aim| aim != "leader"))
 }
 
-/// Formats `fault` as a step that targets the client of `finding` again.
+/// Formats `fault` as a `--scenario` step that affects the client of `finding` again.
 fn aimed(fault: &Fault, finding: &Finding) -> String {
     match fault.member {
         // For these faults, the schedule already picks the member that the client uses.
@@ -92,7 +92,8 @@ fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
     Some(record.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
 }
 
-/// For each charge, an introductory sentence and a command that probably reproduces it.
+/// For each group of findings: an introductory sentence, and a command that probably reproduces the
+/// findings.
 pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
     let suggestion = |charge: &Charge| {
         let likeliest = || candidates(record, &charge.finding).into_iter().next();
@@ -118,7 +119,8 @@ pub fn search(
         let Some(wanted) = failure(charge) else { continue };
         let all = candidates(record, &charge.finding);
         for (index, name) in all.iter().enumerate() {
-            // Results are cached, but a scenario that is listed twice is run twice.
+            // Runs are cached across findings. The cache key also says whether this finding has
+            // tried the scenario before, so that a scenario listed twice gets a second run.
             let run = (name.clone(), all[..index].contains(name));
             if !runs.contains_key(&run) {
                 let Some(failures) = name.parse().ok().and_then(|scenario| try_run(&scenario))
@@ -133,8 +135,10 @@ pub fn search(
             }
         }
         let Some(first) = all.first() else { continue };
-        let sentence =
-            format!("None of {} further runs has repeated it. The first was:", all.len());
+        let sentence = format!(
+            "None of {} further runs reproduced this finding. The first command tried was:",
+            all.len()
+        );
         *repeat = (sentence, command(words, first));
     }
     repeats
@@ -149,7 +153,7 @@ mod tests {
     use crate::lab::verdict::{Standard, decide};
 
     #[test]
-    fn suggestion_for_no_leader_includes_all_faults_since_the_last_takeover() {
+    fn scenario_to_reproduce_a_missing_leader_has_all_faults_since_the_last_takeover() {
         let faults = [
             (Kind::FreezeInstance, "leader", None),
             (Kind::Reset, "all", None),
@@ -177,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn search_ends_at_the_fewest_faults_that_repeat_the_finding() {
+    fn search_finds_the_fewest_faults_that_reproduce_the_finding() {
         let mut record = record(Kind::Kill);
         let early = |id: usize, kind| Fault { id, ..Fault::sample(kind, None, 1000, 1001) };
         record.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);

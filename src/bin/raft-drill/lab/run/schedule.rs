@@ -13,14 +13,14 @@ pub const REST: Ms = 600;
 const OVERTIME: Ms = 4000;
 /// The time that members with etcd's timeouts need to detect the loss of their leader.
 const LEADER_LOST_WITHIN: Ms = 3000;
-/// The duration of `lose-request`: long enough for an instance that locks per job to release its
-/// lock, but too short for a typical lease to expire.
+/// The duration of the `lose-request` fault. An instance that takes a lock for each job has time to
+/// release the lock, but a typical lease does not expire.
 const LOCK_RELEASED_WITHIN: Ms = 3000;
 /// The minimum planned duration of `withhold-keep-alives`. It exceeds the default session TTL of
 /// etcd's Go client, 60 s.
 const WITHHOLDING_MIN: Ms = 66_000;
-/// The faults that the scenario `usual` omits to save time. To a client, they look like other
-/// faults.
+/// The faults that the scenario `usual` omits to save time. To a client, they look the same as
+/// faults that the scenario includes.
 const RARE: [Kind; 7] = [
     Kind::Freeze,
     Kind::LoseDisk,
@@ -177,15 +177,17 @@ impl Step {
 /// The parts of a schedule, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// Comes first, to disconnect all watches for a while before they have received an event.
+    /// The `compact` fault comes first, so that it disconnects all watches for a while before they
+    /// have received any event.
     FirstCompaction,
-    /// Comes early, because `two-leaders` can occur only while the standby still has its lease.
+    /// Cuts off the application's leader. This comes early, because `two-leaders` can occur only
+    /// while the standby instance still has its lease.
     LeaderCutOff,
     Early,
     Outage,
     Standby,
-    /// Forces a takeover, to test whether earlier faults broke the standby. It precedes
-    /// `Withholding`, which would hide such damage by expiring all leases.
+    /// Forces the standby instance to take over, to test whether earlier faults broke it. This
+    /// phase precedes `Withholding`, which would hide such damage by expiring all leases.
     FirstTakeover,
     Withholding,
     Late,
@@ -305,13 +307,13 @@ mod tests {
     }
 
     #[test]
-    fn only_one_kill_outlasts_the_recovery_timeout() {
+    fn schedule_makes_only_one_kill_fault_outlast_the_recovery_timeout() {
         let is_long = |fault: &&Request| fault.planned_ms > Some(11_000);
         assert_eq!(planned("kill,kill,stop", 1).iter().filter(is_long).count(), 1);
     }
 
     #[test]
-    fn takeover_follows_each_fault_that_could_harm_a_standby() {
+    fn schedule_forces_a_takeover_after_faults_that_could_harm_a_standby() {
         for seed in 0..20 {
             let faults = planned("usual", seed);
             let is_takeover = |fault: &Request| {
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn list_with_a_fault_of_an_instance_keeps_its_order() {
+    fn scenario_keeps_its_listed_order_when_it_includes_an_instance_fault() {
         let kinds: Vec<_> =
             planned("kill-instance,compact", 1).iter().map(|fault| fault.kind).collect();
         assert_eq!(kinds, [Kind::KillInstance, Kind::Compact]);

@@ -60,17 +60,17 @@ pub struct Exchange {
     watches: BTreeMap<i64, u64>,
     /// The leases that this stream has kept alive.
     leases: BTreeSet<i64>,
-    /// The ending to record for the calls and watches that are still open when the exchange is
+    /// The outcome to record for the calls and watches that are still open when this value is
     /// dropped.
     ending: Ending,
 }
 
-/// The state of an exchange after a piece of its response.
+/// The state of a gRPC call or JSON request after a part of its response has been parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     Continues,
     Ends,
-    /// The connection must break before the client gets this piece.
+    /// A fault drops this response: the proxy must reset the connection instead of forwarding it.
     LosesReply,
 }
 
@@ -118,7 +118,7 @@ impl Exchange {
         !self.watches.is_empty()
     }
 
-    /// Whether a fault keeps this call's requests from the member.
+    /// Whether a fault currently stops this call's requests from reaching the member.
     pub fn is_withheld(&self) -> bool {
         match self.method {
             Method::KeepAlive => self.stage.is_active(Kind::WithholdKeepAlives, self.member),
@@ -331,7 +331,8 @@ impl Exchange {
             self.stage.record().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
         }
         if method == Method::Revoke {
-            // Remove the TTL here, because the monitor's polling may miss a short-lived lease.
+            // Forget the lease's TTL now instead of leaving that to the monitor, whose polling may
+            // miss a short-lived lease.
             self.stage.record().ttls_s.remove(&call.lease);
         }
         // Only the first reply to a write is lost, so that the client's retry gets through.

@@ -26,7 +26,8 @@ enum State {
 }
 
 impl Reader {
-    /// Takes the next piece out of `buffer`, if it is there.
+    /// Takes the next piece of an HTTP/1 message out of `buffer`. Returns `None` if more bytes are
+    /// needed.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Piece>, Unreadable> {
         let length = match self.state {
             // Reject other protocols at the first byte, instead of waiting for headers that never

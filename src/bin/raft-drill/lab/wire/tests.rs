@@ -47,7 +47,7 @@ fn endings(stage: &Stage) -> Vec<(Method, Ending)> {
 }
 
 #[test]
-fn json_watch_is_followed_byte_by_byte() {
+fn json_watch_is_recorded_when_it_arrives_one_byte_at_a_time() {
     let (stage, mut tap) = tap(None);
     let watch = post("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
     let requests = [&b"HEAD /health HTTP/1.1\r\n\r\n"[..], &watch].concat();
@@ -70,7 +70,7 @@ fn json_watch_is_followed_byte_by_byte() {
 }
 
 #[test]
-fn only_the_first_reply_to_an_applied_write_is_lost() {
+fn lose_reply_fault_drops_only_the_first_reply_to_an_applied_write() {
     let (stage, mut tap) = tap(Some(Kind::LoseReply));
     let mut passes = |path: &str, request: &str| {
         tap.request(&post(path, request));
@@ -87,7 +87,7 @@ fn only_the_first_reply_to_an_applied_write_is_lost() {
 }
 
 #[test]
-fn lose_request_drops_only_the_target_instances_first_attempt_at_a_write() {
+fn lose_request_fault_drops_each_write_of_its_target_instance_once() {
     let (stage, _) = tap(None);
     let [caller, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
     stage.record().instances = vec![Instance::default(); 2];
@@ -109,7 +109,7 @@ fn lose_request_drops_only_the_target_instances_first_attempt_at_a_write() {
 }
 
 #[test]
-fn replies_before_a_lost_one_are_delivered() {
+fn lose_reply_fault_still_delivers_the_preceding_replies() {
     let (stage, mut tap) = tap(Some(Kind::LoseReply));
     let read = [headers(1, grpc::RANGE), frame(0, 1, 1, &encode_frame(&RangeRequest::default()))];
     let put = [headers(3, grpc::PUT), frame(0, 1, 3, &encode_frame(&PutRequest::default()))];
@@ -141,7 +141,7 @@ fn token_is_redacted_and_its_rejection_is_recorded_as_denied() {
 }
 
 #[test]
-fn withheld_keep_alive_is_overtaken_and_then_released() {
+fn withheld_keep_alive_lets_later_calls_pass_and_is_forwarded_after_the_fault() {
     let (stage, mut tap) = tap(Some(Kind::WithholdKeepAlives));
     let opening = [super::http2::PREFACE, &headers(1, grpc::KEEP_ALIVE)].concat();
     let keep_alive = frame(0, 0, 1, &encode_frame(&LeaseKeepAliveRequest { id: 5 }));

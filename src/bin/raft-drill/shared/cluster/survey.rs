@@ -143,8 +143,8 @@ async fn serves(link: &Link) -> bool {
     false
 }
 
-/// Returns whether the member is a preferred leader. If it is, first waits until it expects no
-/// leadership transfer.
+/// Returns whether the member is configured as a preferred leader. For such a member, first waits
+/// until no leadership transfer to it is pending.
 pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, String> {
     let begun = Instant::now();
     loop {

@@ -20,8 +20,8 @@ pub struct Conduct {
     pub ready: Times,
     /// The times in which the instance reported that it leads, and could act.
     pub leading: Times,
-    /// The part of `leading` between two positive probes, excluding the times around a freeze or
-    /// restart.
+    /// The times in which the instance certainly led: between two probes that both answered yes.
+    /// Times around a freeze or restart are excluded.
     pub proved_leading: Times,
     /// The times in which the instance reported that it does not lead, or could not act.
     pub not_leading: Times,
@@ -74,7 +74,8 @@ impl Conduct {
     }
 }
 
-/// The startup span of each restart of the instance, capped at the duration of its first startup.
+/// For each restart of the instance, the time span in which it was starting up. No span is longer
+/// than the instance's first startup.
 pub fn starts(record: &Record, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
     let first_fault = record.faults.first().map_or(Ms::MAX, |fault| fault.from);
     let is_asked = instance.ready.first_yes(0).is_some_and(|at| at < first_fault);

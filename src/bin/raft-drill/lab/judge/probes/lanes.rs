@@ -1,4 +1,4 @@
-//! The instances' lanes in the timeline of the page and of the report.
+//! Builds each application instance's row in the timeline of the web page and the report.
 
 use super::conduct::Conduct;
 use super::leaders::overlaps;
@@ -9,7 +9,8 @@ use crate::lab::judge::times::Times;
 use crate::lab::record::Record;
 use std::ops::Range;
 
-/// A discovered client that exits within this time counts as a one-off tool, and gets no lane.
+/// An auto-discovered client that exits within this time counts as a one-off tool, and gets no row
+/// in the timeline.
 const MOMENT: Ms = 2000;
 
 /// An instance's state in the timeline. If several states apply, the first listed is shown.

@@ -18,7 +18,7 @@ pub const OVERLAP_MAX: Ms = 2000;
 pub enum Takeover {
     /// The instance began to lead this long after the fault began.
     By(InstanceId, Ms),
-    /// No instance led when the next fault began, or the run ended.
+    /// There was still no leader at the start of the next fault, or at the end of the run.
     Never,
 }
 
@@ -41,8 +41,9 @@ pub fn overlaps(conducts: &[Conduct]) -> Vec<Overlap> {
 }
 
 impl Inquiry<'_, '_> {
-    /// Checks `two-leaders` and `no-leader`. Returns whether the run ended in a long period without
-    /// a known leader, for which the answers do not prove `no-leader`.
+    /// Checks the rules `two-leaders` and `no-leader`. Returns true if no leader was known for a
+    /// long time at the end of the run, but the probe answers are insufficient to prove
+    /// `no-leader`.
     pub(super) fn judge_leaders(&self, judgement: &mut Judgement) -> bool {
         let mut is_leader_unknown = false;
         let Judgement { findings, tally, takeovers, notes, .. } = judgement;
@@ -58,7 +59,8 @@ impl Inquiry<'_, '_> {
             if finding.is_none() && unanswered > BLIP {
                 let time = seconds(unanswered);
                 notes.push(format!(
-                    "Not known: who led for {time}, in which --leads gave no answer."
+                    "Not known: which instance led during the {time} in which --leads gave no \
+                     answer."
                 ));
             }
             is_leader_unknown |= finding.is_none() && gap.time.end >= self.case.record.end;
@@ -87,7 +89,7 @@ impl Inquiry<'_, '_> {
             ""
         };
         let length = seconds(time.end - time.start);
-        let what = format!("By --leads, both instances led for {length}.{hint}");
+        let what = format!("According to --leads, both instances led at once for {length}.{hint}");
         let finding = Finding::without_call(
             Rule::TwoLeaders,
             &format!("{first} and {second}"),
@@ -97,8 +99,8 @@ impl Inquiry<'_, '_> {
         (self.length(overlap) > OVERLAP_MAX).then_some(finding)
     }
 
-    /// A note for each overlap that would be `two-leaders` if the host or the cluster had not
-    /// stalled during it. Such an overlap makes the run inconclusive.
+    /// A note for each period in which two instances led, but a stall of the host or the cluster
+    /// prevents a `two-leaders` finding. Such a period makes the run inconclusive.
     pub(super) fn doubtful_overlaps(&self) -> Vec<String> {
         let note = |overlap: &Overlap| {
             let Overlap { pair: [first, second], time } = overlap;
@@ -106,7 +108,8 @@ impl Inquiry<'_, '_> {
             (elapsed > OVERLAP_MAX && self.length(overlap) <= OVERLAP_MAX).then(|| {
                 let elapsed = seconds(elapsed);
                 format!(
-                    "Not known: whether only a stall let {first} and {second} lead for {elapsed}."
+                    "Not known: {first} and {second} both led for {elapsed}, but the cause may be \
+                     only a stall of the host or the cluster."
                 )
             })
         };
@@ -153,8 +156,9 @@ impl Inquiry<'_, '_> {
     fn no_leader(&self, leaderless: &Gap, denied: &Times) -> Option<Finding> {
         let gap = self.gap(leaderless.time.clone(), denied, leaderless.allowed);
         let what = format!(
-            "By --leads, no instance led for {}. For {} of that time, the cluster served, an \
-             instance could reach it, and no lease had to expire.{}",
+            "According to --leads, no instance led for {}. For {} of that time, a takeover was \
+             possible: the cluster was available, an instance could reach it, and no old lease \
+             blocked it.{}",
             seconds(gap.time.end - gap.time.start),
             seconds(gap.counted),
             self.silent_instances(&gap.time).collect::<String>()
@@ -195,8 +199,8 @@ impl Inquiry<'_, '_> {
         first.or(is_leaderless.then_some(Takeover::Never))
     }
 
-    /// Whether an instance led just before `at`. A probe in flight at `at` is ignored, because the
-    /// fault that begins then determines its answer.
+    /// Whether an instance led just before `at`. A probe in flight at `at` is ignored: the next
+    /// fault begins at `at`, and affects that probe's answer.
     fn was_led_before(&self, at: Ms) -> bool {
         let periods =
             self.case.record.instances.iter().flat_map(|instance| &instance.leads.periods);

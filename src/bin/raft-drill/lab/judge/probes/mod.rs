@@ -21,8 +21,8 @@ pub use lanes::{Lane, State, lanes};
 pub use leaders::{OVERLAP_MAX, Takeover};
 pub use readiness::Downtime;
 
-/// The timeout assumed for an election that uses no etcd lease, since the lab cannot observe it.
-/// This is twice the default of Kubernetes' leader election.
+/// The lease duration assumed if the application elects its leader without an etcd lease, so that
+/// the lab cannot observe the expiry. This is twice the default of Kubernetes' leader election.
 pub const UNSEEN_LEASE: Ms = 30_000;
 /// The next fault waits at most this long for a lease to expire.
 const LEASE_WAIT_MAX: Ms = 120_000;
@@ -34,9 +34,9 @@ const BLIP: Ms = 2000;
 /// A span in which the application had no leader, was not ready, or had not reconnected.
 struct Gap {
     time: Range<Ms>,
-    /// The part of the time that counts against the application.
+    /// How much of the gap counts towards the application's timeout.
     counted: Ms,
-    /// The limit for `counted`, above which the gap is a finding.
+    /// The gap is reported as a finding if `counted` exceeds this limit.
     allowed: Ms,
 }
 
@@ -54,10 +54,11 @@ pub(super) struct Inquiry<'c, 'r> {
     conducts: Vec<Conduct>,
     /// The times in which some instance reported that it leads.
     led: Times,
-    /// The times in which the cluster served, excluding backoff after outages and faults that
-    /// withhold keep-alives or watches.
+    /// The times in which the cluster was available. Two kinds of period are excluded: client
+    /// backoff after an outage, and faults that withhold keep-alives or watches.
     service: Times,
-    /// The part of `service` in which some instance could have taken over.
+    /// The times within `service` in which some instance could have become the application's
+    /// leader.
     chances: Times,
 }
 
@@ -107,8 +108,8 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let is_outdated = |answers: &Answers| {
             answers.periods.last().is_some_and(|period| period.last.start < since)
         };
-        // Wait a little longer for a leaderless period, because the probes confirm it only after a
-        // delay.
+        // Allow a leaderless period some extra time, because the probes confirm that no instance
+        // leads only after a delay.
         let leaderless_periods = self
             .leaderless_periods()
             .into_iter()
@@ -138,17 +139,20 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         })
     }
 
-    /// Builds the gap for `time`. Waits for a lease to expire split `time` into parts, and only the
-    /// part with the largest overlap with `counting` is counted.
+    /// Builds the `Gap` for `time`. Periods spent waiting for a lease to expire are removed, which
+    /// may split `time` into parts. Of these parts, only the largest overlap with `counting` counts
+    /// towards the timeout.
     fn gap(&self, time: Range<Ms>, counting: &Times, allowed: Ms) -> Gap {
-        // An expiring lease excuses the application only while it has no leader.
+        // Do not count time spent waiting for a lease to expire, unless an instance was already
+        // leading then.
         let free = Times::from(time.clone()).without(&self.lease_waits(&time).without(&self.led));
         let counted = free.spans().map(|span| counting.within(&span).length()).max();
         Gap { time, counted: counted.unwrap_or_default(), allowed }
     }
 
-    /// The times in which a key with an expiring lease may have blocked a successor. Keys that were
-    /// put late in `gap` and outside a fault are not included.
+    /// The times in which a new leader may have had to wait for an old key's lease to expire. A key
+    /// is ignored if it was put outside a fault, and more than one recovery timeout after `gap`
+    /// began.
     fn lease_waits(&self, gap: &Range<Ms>) -> Times {
         let (case, asks_leads) = (self.case, self.case.record.course.asks_leads);
         if asks_leads && self.leased_keys.all.is_empty() {

@@ -10,20 +10,21 @@ use crate::lab::judge::{Judgement, seconds};
 use crate::lab::record::Record;
 use std::ops::Range;
 
-/// How long one instance may stay unready while others serve. A database, for example, may have to
-/// rewind first.
+/// How long one application instance may stay unready while others serve. A database instance, for
+/// example, may have to rewind its data before it rejoins.
 const REJOIN_MAX: Ms = 60_000;
 
-/// How long no instance was ready, from one fault to the next.
+/// The time during which no instance was ready, between one fault and the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Downtime {
-    /// The downtime while the cluster served.
+    /// The application's downtime while the cluster was available.
     pub own: Ms,
     /// The downtime while the cluster was unavailable too.
     pub with_cluster: Ms,
 }
 
-/// Whether `--ready` holds for a standby too. Some applications are ready only at their leader.
+/// Whether the `--ready` probe succeeds for standby instances too. In some applications, only the
+/// leader is ready.
 pub fn are_standbys_ready(record: &Record, conducts: &[Conduct]) -> bool {
     let calm = Times::from(0..record.faults.first().map_or(Ms::MAX, |fault| fault.from));
     conducts.iter().fold(calm, |all, conduct| all.and(&conduct.ready)).length() > 0
@@ -56,8 +57,8 @@ impl Inquiry<'_, '_> {
             && self.conducts.len() > 1
             && !are_standbys_ready(record, &self.conducts)
         {
-            let note =
-                "Not tested: each instance's own readiness: the instances were never all ready.";
+            let note = "Not tested: each instance's own readiness, because the instances were \
+                 never all ready at once.";
             judgement.notes.push(note.to_owned());
         }
     }
@@ -109,8 +110,9 @@ impl Inquiry<'_, '_> {
         all
     }
 
-    /// `not-ready`: no instance is ready for longer than the recovery timeout while the cluster
-    /// serves, or one `instance` stays unready for a minute between the faults.
+    /// Builds a `not-ready` finding, for one of two cases. Either all instances are unready for
+    /// longer than the recovery timeout while the cluster is available, or the given `instance`
+    /// stays unready for a minute between the faults.
     fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
         let (record, last) = (self.case.record, gap.time.end - 1);
         let able = self
@@ -120,7 +122,7 @@ impl Inquiry<'_, '_> {
             .unwrap_or_default();
         let probed = &record.instances[instance.map_or(able, InstanceId::index)];
         let what = format!(
-            "For {}, of which {} count towards the timeout, --ready {}.",
+            "For {} (of which {} count towards the timeout), the probe --ready {}.",
             seconds(gap.time.end - gap.time.start),
             seconds(gap.counted),
             probed.ready.wording_at(last)
@@ -147,7 +149,8 @@ impl Inquiry<'_, '_> {
 /// `never-recovered`: a restarted instance makes no successful call.
 fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
     let what = format!(
-        "The instance started again. In {} of service, none of its calls succeeded.",
+        "The instance started again, but none of its calls succeeded, although the cluster was \
+         available for {}.",
         seconds(gap.counted)
     );
     Finding::without_call(Rule::NeverRecovered, &id.to_string(), gap.time.start, what)

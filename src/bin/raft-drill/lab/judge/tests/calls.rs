@@ -51,7 +51,7 @@ fn dead_client() -> Record {
 }
 
 #[test]
-fn exit_or_failed_login_is_reported_unless_a_restart_or_login_follows() {
+fn client_that_stays_down_or_logged_out_is_reported_as_never_recovered() {
     check(
         dead_client,
         Rule::NeverRecovered,
@@ -189,7 +189,7 @@ fn unguarded_retry_of_an_applied_put_is_reported() {
 }
 
 #[test]
-fn reads_older_than_an_earlier_read_get_a_warning() {
+fn client_gets_a_warning_when_its_reads_go_back_to_an_older_revision() {
     fn stale(at: Ms) -> Call {
         Call { revision: 10, is_serializable: true, member: 1, ..read(at) }
     }

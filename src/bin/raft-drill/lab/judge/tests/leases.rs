@@ -1,4 +1,4 @@
-//! The rules for leases and their keys.
+//! Tests the rules for leases and their keys.
 
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, put, record};
@@ -34,7 +34,7 @@ fn leased(kind: Kind, later: Call) -> Record {
 }
 
 #[test]
-fn lease_that_expires_waiting_at_a_faulty_member_is_reported() {
+fn lease_expiry_is_reported_when_keep_alives_wait_at_a_faulty_member() {
     check(
         || leased(Kind::Silent, attempt(11_000, 23_000, Ending::Answered)),
         Rule::LeaseLost,

@@ -1,4 +1,4 @@
-//! The rule for locks and elections.
+//! Tests the rules for locks and elections.
 
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, process, put, record};
@@ -130,7 +130,7 @@ fn holder_that_keeps_writing_after_losing_its_lock_is_reported() {
 }
 
 #[test]
-fn contender_behind_its_own_key_is_reported_as_self_deadlock() {
+fn client_queued_behind_its_own_lock_key_is_reported_as_self_deadlock() {
     let mistake = || {
         let renewal =
             |at| Call { lease: 1, ttl_s: 14, ..call(Method::KeepAlive, at, at, Ending::Answered) };

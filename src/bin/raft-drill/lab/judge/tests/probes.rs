@@ -1,4 +1,5 @@
-//! The rules for `--leads` and `--ready`, and the figures and lanes that the probes give.
+//! Tests the rules for the `--leads` and `--ready` probes, and the measurements and timelines
+//! derived from their answers.
 
 use super::Level::{Clean, Fails};
 use super::{call, change, check, read, record};
@@ -39,8 +40,8 @@ fn lease_until(record: &mut Record, expiry: Ms) {
     record.changes = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
 }
 
-/// The first of two instances leads, and is hit from 10 s to 23 s. Its lease expires at 15 s, and
-/// the second instance leads from 16 s on.
+/// A record with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
+/// lease expires at 15 s, and the second instance leads from 16 s on.
 fn failover(kind: Kind) -> Record {
     let instance = |leads: &[(Ms, Answer)]| Instance {
         lives: vec![life(0, None)],
@@ -133,7 +134,7 @@ fn two_leaders_beyond_the_grace_period_are_reported() {
 }
 
 #[test]
-fn no_leader_is_reported_if_all_probes_say_no_after_lease_expiry() {
+fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
     check(
         no_leader,
         Rule::NoLeader,
@@ -250,7 +251,7 @@ fn restarted_instance_that_never_reaches_the_cluster_is_reported() {
 }
 
 #[test]
-fn correct_failover_has_no_finding_under_any_fault_of_an_instance() {
+fn correct_failover_passes_under_each_instance_fault() {
     for kind in [Kind::KillInstance, Kind::FreezeInstance, Kind::CutOff, Kind::ColdStart] {
         let mut record = failover(kind);
         record.course.planned = 1;
@@ -276,7 +277,7 @@ fn takeover_time_and_downtime_are_measured_from_the_probes() {
 }
 
 #[test]
-fn probe_interrupted_by_the_next_fault_does_not_count_as_leaderless() {
+fn probe_interrupted_by_the_next_fault_does_not_prove_a_missing_leader() {
     let takeover = |next_fault: Ms| {
         let mut record = no_leader();
         leads(&mut record, 0, &[(0, Yes), (30, Silence)]);
@@ -289,7 +290,7 @@ fn probe_interrupted_by_the_next_fault_does_not_count_as_leaderless() {
 }
 
 #[test]
-fn unknown_leader_at_the_end_is_inconclusive() {
+fn run_is_inconclusive_when_it_ends_without_a_known_leader() {
     let outcome = |turns: &[(Ms, Answer)]| {
         let mut record = no_leader();
         leads(&mut record, 1, turns);
@@ -302,7 +303,7 @@ fn unknown_leader_at_the_end_is_inconclusive() {
 }
 
 #[test]
-fn long_overlap_of_leaders_during_a_stall_is_inconclusive() {
+fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
     let verdict = |steps_down_s: Ms| {
         let mut record = failover(Kind::CutOff);
         record.serving = vec![0..16_500, 23_000..END];
@@ -317,7 +318,7 @@ fn long_overlap_of_leaders_during_a_stall_is_inconclusive() {
 }
 
 #[test]
-fn next_fault_waits_for_the_instance_and_a_leader_up_to_the_recovery_timeout() {
+fn next_fault_waits_until_the_failover_completes_or_times_out() {
     let pending = |mut record: Record| {
         record.faults[0].to = 17_000;
         [20_000, 24_000, 30_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
@@ -327,7 +328,7 @@ fn next_fault_waits_for_the_instance_and_a_leader_up_to_the_recovery_timeout() {
 }
 
 #[test]
-fn next_fault_waits_until_an_overlap_of_leaders_is_proved() {
+fn next_fault_waits_while_a_two_leaders_finding_is_still_unproved() {
     let pending = |old_leader: &[(Ms, Answer)]| {
         let mut record = failover(Kind::Partition);
         record.faults[0].to = 15_000;
@@ -339,7 +340,7 @@ fn next_fault_waits_until_an_overlap_of_leaders_is_proved() {
 }
 
 #[test]
-fn lanes_show_leadership_and_overlapping_leaders() {
+fn timeline_shows_which_instance_leads_and_when_two_lead() {
     let mut record = two_leaders();
     hit(&mut record, Kind::FreezeInstance);
     leads(&mut record, 0, &[(0, Yes), (30, No)]);

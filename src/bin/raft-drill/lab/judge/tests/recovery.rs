@@ -1,4 +1,4 @@
-//! The wait between two faults, and what the page shows meanwhile.
+//! Tests the wait for recovery between two faults, and what the lab's web page shows meanwhile.
 
 use super::work::stopped;
 use super::{call, change, process, read, record, watch};

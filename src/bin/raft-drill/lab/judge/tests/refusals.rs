@@ -1,4 +1,4 @@
-//! The rules for clients that wait for a dead member.
+//! Tests the rules for clients that wait for a dead member.
 
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, read, record, watch};

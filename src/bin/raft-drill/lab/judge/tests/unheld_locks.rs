@@ -1,4 +1,4 @@
-//! The rules for locks that are wanted, and have no acting holder.
+//! Tests the rules for locks that clients wait for, but that no client actively holds.
 
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, record};
@@ -25,7 +25,7 @@ fn name_key(record: &mut Record, key: &str) {
 }
 
 #[test]
-fn unheld_lock_with_only_refused_campaigns_is_reported() {
+fn lock_without_a_holder_is_reported_when_every_campaign_is_refused() {
     let mistake = || Record {
         calls: (23..60).map(|s| campaign(Method::Txn, 5, s * 1000, Ending::Refused)).collect(),
         changes: vec![change("l/5", 5, 1000), change("l/5", 0, 15_000)],
@@ -57,7 +57,7 @@ fn queue(calls: Vec<Call>) -> Record {
 }
 
 #[test]
-fn key_of_a_failed_lock_call_that_blocks_the_queue_is_reported() {
+fn failed_lock_call_is_reported_when_its_leftover_key_blocks_the_queue() {
     let lost = || campaign(Method::Lock, 5, 10_000, Ending::ReplyLost);
     check(
         || queue(vec![lost(), renewal("", 5, 58_000), renewal("twin", 6, 58_000)]),
@@ -78,7 +78,7 @@ fn key_of_a_failed_lock_call_that_blocks_the_queue_is_reported() {
 }
 
 #[test]
-fn contender_behind_its_own_abandoned_key_gets_a_warning() {
+fn client_queued_behind_its_own_abandoned_lock_key_gets_a_warning() {
     check(
         || queue(vec![renewal("", 5, 9000), renewal("", 6, 58_000)]),
         Rule::NoLeader,

@@ -11,7 +11,8 @@ use crate::lab::record::{Process, Record};
 use crate::lab::traffic::{Call, Ending, Watch};
 use std::ops::Range;
 
-/// The second in which the faults begin, for local processes with these `lives`.
+/// The second at which the first fault would begin, if local processes run during the spans in
+/// `lives`.
 fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
     (0..60).find(|second| {
         let now = second * 1000;
@@ -88,7 +89,7 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
 }
 
 #[test]
-fn lose_request_without_a_write_is_noted_as_not_tested() {
+fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
     let mut record = record(Kind::LoseRequest);
     assert!(judge(&record, 11_000).notes.join(" ").ends_with("the instance did not write."));
     record.lost_requests.insert(0, [7].into());
@@ -96,7 +97,7 @@ fn lose_request_without_a_write_is_noted_as_not_tested() {
 }
 
 #[test]
-fn cut_off_shorter_than_the_lease_is_noted_as_not_tested() {
+fn cut_off_fault_is_noted_as_not_tested_when_the_lease_outlasts_it() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
         let record = Record { calls, lease_ends: [(5, expiry)].into(), ..record(Kind::CutOff) };
