@@ -184,10 +184,12 @@ impl Report {
             ),
             if content.is_in_use {
                 format!(
-                    "etcd is running; entries that only its log has are not counted: {unapplied}"
+                    "etcd is running; these counts exclude its unapplied log entries: {unapplied}"
                 )
             } else {
-                format!("etcd is stopped; entries that only its log has are counted: {unapplied}")
+                format!(
+                    "etcd is stopped; these counts include its unapplied log entries: {unapplied}"
+                )
             },
             format!(
                 "size in memory: {}, with old versions {}; the quota is {}",
@@ -200,7 +202,8 @@ impl Report {
         let size = if has_history { footprint.history } else { footprint.peak };
         let limit = config.memory_limit.bytes().map(|bytes| ByteSize(bytes).to_string());
         lines.push(format!(
-            "memory needed: {} for the import, {} to plan; the limit of this process is {}",
+            "memory needed: {} for the import, {} to plan for serving; the limit of this process \
+             is {}",
             ByteSize(loading_bytes(size)),
             ByteSize(planned_bytes(size)),
             limit.as_deref().unwrap_or("not set")

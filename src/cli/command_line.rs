@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn health_takes_any_word_as_its_service() {
+    fn health_command_accepts_any_argument_as_the_service_name() {
         for word in ["", "-x", "--version"] {
             let command = parsed(&format!("health {word}"));
             assert!(

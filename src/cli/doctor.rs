@@ -140,7 +140,7 @@ async fn ask(
     }
     Ok(serde_json::from_slice(&body).map_err(|_| {
         let start = body[..body.len().min(100)].trim_ascii_end().escape_ascii();
-        format!("{address} gives no advice, but \"{start}\". {ADDRESS_HINT}")
+        format!("{address} answered with \"{start}\" instead of advice. {ADDRESS_HINT}")
     }))
 }
 

@@ -52,7 +52,8 @@ fn member_faults(
     ordinals: &BTreeSet<u64>,
     members: &[Member],
 ) -> Vec<String> {
-    // Accept any address for a single member. No peer dials it, so it may still be the default.
+    // Skip the address check for a single-member cluster. No peer connects to that member, so its
+    // address may still be the default.
     if members.len() == 1 && ordinals.len() == 1 {
         return Vec::new();
     }
@@ -93,8 +94,8 @@ fn scheme_fault(members: &[Member], has_peer_tls: bool) -> Option<String> {
     )
 }
 
-/// Reports an error if the data exceed the memory limit. An explicitly set quota may be too high to
-/// catch that.
+/// Reports an error if the data exceed the memory limit. The quota check alone would miss this if
+/// the quota was explicitly set too high.
 fn memory_fault(live: Size, limit_bytes: Option<u64>) -> Option<String> {
     let (needed, limit) = (ByteSize(planned_bytes(live)), ByteSize(limit_bytes?));
     (needed > limit).then(|| {

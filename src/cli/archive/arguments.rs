@@ -190,8 +190,8 @@ impl Arguments {
             if matches!(typed.first, Target::Time(ms) if ms.cast_signed() > now.timestamp_millis())
             {
                 let why = format!("{flag} {raw:?} is in the future: add a date, or `yesterday`");
-                // Only warn, because `--until` may be in the future. For other flags, the archive
-                // refuses the time later.
+                // A future time is only a warning here, because it is valid for `--until`. For
+                // other flags, the later lookup in the archive fails.
                 remark(&format!("warning: {why}"));
             }
             Ok::<_, String>(target)
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn until_resolves_to_the_end_of_a_second_and_other_flags_to_its_start() {
+    fn only_the_until_flag_rounds_a_time_up_to_the_end_of_its_second() {
         let Ok(Command::Log(log)) = parsed("log --since @7 --until @7") else { panic!() };
         let ends = [log.window.since, log.window.until];
         assert_eq!(ends, [7000, 7999].map(|time_ms| Some(Target::Time(time_ms))));

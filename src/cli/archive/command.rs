@@ -1,4 +1,4 @@
-//! A command whose arguments have been checked.
+//! An `archive` subcommand with validated arguments.
 
 use std::path::Path;
 use std::time::Duration;

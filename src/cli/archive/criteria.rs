@@ -43,7 +43,7 @@ impl Criteria {
     }
 }
 
-/// Finds the users of `--by` who have changed none of the keys.
+/// Finds the users named in `--by` who have changed none of the selected keys.
 pub(super) struct AbsentUsers<'a> {
     absent: Vec<&'a str>,
     /// The first few users who have changed a key.
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_safe_in_a_shell() {
+    fn rendered_criteria_flags_are_shell_quoted() {
         let expected = r" --deletions --by ann --by '$(x)\x20\x27'";
         assert_eq!(criteria(true, "ann,$(x) '").flags(), expected);
     }

@@ -57,7 +57,7 @@ impl Filter {
         if heads.is_empty() { vec![Vec::new()] } else { heads }
     }
 
-    /// The length of the prefix if [`Self::cover`] returns exactly one, and otherwise 0.
+    /// The length of the prefix that [`Self::cover`] returns, or 0 if it returns several prefixes.
     pub(super) fn shared_bytes(&self) -> usize {
         if let [only] = &self.cover()[..] { only.len() } else { 0 }
     }
@@ -146,8 +146,9 @@ impl Selector {
 /// Finds the prefixes and patterns that match no key, and suggests corrections that do match.
 pub(super) struct TypoDetector<'a> {
     unmatched: Vec<Unmatched<'a>>,
-    /// Whether the filter has several selectors. If so, an unmatched selector is reported even
-    /// without a correction, because the others' matches would hide it.
+    /// Whether the filter has several prefixes or patterns. If so, one that matches nothing is
+    /// always reported, even without a suggested correction: the user would overlook it among the
+    /// matches of the others.
     has_several: bool,
 }
 
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_safe_in_a_shell() {
+    fn rendered_filter_flags_are_shell_quoted() {
         let flags = filter(&["/a/", "", "$(x) 'y'\n"], &[r"*\x2a"]).flags();
         let prefixes = r" --prefix /a/ --prefix '' --prefix '$(x)\x20\x27y\x27\x0a'";
         assert_eq!(flags, format!(r"{prefixes} --match '*\x2a'"));

@@ -87,9 +87,10 @@ impl Tally {
         });
     }
 
-    /// Suggests undo commands, which `undo` builds from a range of revisions. The largest changes
-    /// come last, because users tend to paste the last command, and the command for all changes
-    /// undoes good writes too.
+    /// Suggests undo commands; `undo` builds the command for a range of revisions.
+    ///
+    /// Users tend to paste the last command. So the command for all changes, which undoes good
+    /// writes too, comes first, and the commands for the largest single changes come last.
     fn undo_commands(&self, undo: impl Fn(i64, i64) -> String) -> Option<String> {
         let (first, last) = self.revisions?;
         if first == last {

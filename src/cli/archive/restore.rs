@@ -55,7 +55,7 @@ pub(super) async fn verify(
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let (catalog, restored) = listed.replay(Target::Latest, history).await?;
     if !restored.warnings.is_empty() {
-        let why = "the latest state can be restored, but objects are unreadable";
+        let why = "the latest state can be restored, but some archive objects are unreadable";
         return Err(Refusal(exit::DISK, why.to_owned()));
     }
     let evidence = match restored.compared_at {

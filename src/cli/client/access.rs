@@ -28,7 +28,7 @@ pub struct Access {
     pub(crate) addresses: Vec<HostPort>,
     pub(crate) dialer: Dialer,
     pub(super) security: Security,
-    /// The user, and the password unless it is missing.
+    /// The user name, and the password if one was given.
     pub(crate) login: Option<(String, Option<String>)>,
     /// The token to send without a login.
     pub(super) token: Option<MetadataValue<Ascii>>,

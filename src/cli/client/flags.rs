@@ -258,7 +258,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn scheme_wins_over_the_flags_and_a_key_needs_its_certificate() {
+    fn tls_settings_follow_the_endpoint_scheme_and_refuse_a_key_without_a_certificate() {
         for (line, is_https, expected) in [
             ("--cacert=file --insecure-transport=false", Some(false), Ok(false)),
             ("--insecure-skip-tls-verify", None, Ok(true)),

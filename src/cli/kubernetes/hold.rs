@@ -92,8 +92,8 @@ enum Decision {
     /// The quorum needs the member. This many other voters would remain.
     Stay(usize),
     AwaitRemoval,
-    /// The quorum is lost, or would be lost even if this member stayed. The member stops if that
-    /// lasts until a timeout.
+    /// Keep running only until a timeout, because the quorum is lost, or would be lost even if this
+    /// member stayed.
     Linger,
 }
 
@@ -110,13 +110,14 @@ fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision
         // With two voters, the pod with the higher ordinal waits briefly, in case a scale-down
         // becomes visible.
         (Size::MayShrink, 2) => Decision::Linger,
-        // An overdue removal still needs both voters.
+        // Keep running if a member removal is overdue, because that removal still needs both
+        // voters.
         (Size::ShrinksLate, 2) if *is_ready => Decision::Stay(remain),
         // With fewer than three voters, any stop breaks the quorum, so waiting does not help.
         (_, ..3) => Decision::Stop,
-        // The other voters form a quorum without this member.
+        // Stop if the other voters form a quorum without this member.
         _ if remain > voters / 2 => Decision::Stop,
-        // The quorum needs this member, and the cluster is probably not being deleted as a whole.
+        // Keep running if the quorum needs this member, unless all pods are probably being deleted.
         _ if *is_ready && is_wanted => Decision::Stay(remain),
         _ => Decision::Linger,
     }
@@ -293,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pod_stays_only_while_it_can_keep_a_quorum() {
+    fn deleted_pod_keeps_running_only_while_that_preserves_the_quorum() {
         for (is_ready, has_dns, others, expected) in [
             (true, true, &[(true, Stays), (true, Stays)][..], Stop),
             (true, true, &[(false, StopsLater), (true, Stays)], Stay(1)),
@@ -322,7 +323,8 @@ mod tests {
         for (size, others, expected) in [
             (Size::Shrinks, &[Stays, Stays][..], AwaitRemoval),
             (Size::ShrinksLate, &[Stays, Stays], Stop),
-            // The pod that is to stay is not ready.
+            // This pod keeps running, because the pod that should remain after the scale-down is
+            // not ready.
             (Size::ShrinksLate, &[Unknown, Unknown], Stay(0)),
             (Size::ShrinksLate, &[Stays], Stay(1)),
             (Size::MayShrink, &[], Stop),

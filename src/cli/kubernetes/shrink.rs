@@ -57,8 +57,8 @@ async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCo
             Err(failure) => failure,
         };
         let why = failure.why;
-        // Ignore the failure if the upgrade deletes no pod: it may be meant to repair a cluster
-        // that is down.
+        // Ignore the failure if the Helm upgrade deletes no pod. Such an upgrade may be meant to
+        // repair a cluster that is down.
         if !is_shrinking {
             say(&format!("there is no pod after {name}. The members were not checked: {why}"));
             return ExitCode::from(exit::CLEAN);

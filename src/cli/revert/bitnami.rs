@@ -1,4 +1,5 @@
-//! Updates the files in which Bitnami's etcd image records a member's state, up to chart 10.
+//! Updates the files in which Bitnami's etcd image records a member's state. Bitnami's chart uses
+//! them up to version 10.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -8,14 +9,15 @@ use std::path::Path;
 use crate::os::durable::sync_directory;
 use crate::start::pod::BITNAMI_RECORD;
 
-/// The file with the member's id, in etcd's data directory. The image exits at startup if the
+/// The file with the member's id, in etcd's data directory. Bitnami's image exits at startup if the
 /// cluster lacks that member.
 const MEMBER_ID: &str = "member_id";
-/// A file next to etcd's data directory. If it records a member removal, the image deletes the
-/// data.
+/// The name of a log file next to etcd's data directory. If it records a member removal, Bitnami's
+/// image deletes the data.
 const REMOVAL_LOG: &str = "member_removal.log";
 
-/// Makes the files describe the reverted member. Does nothing in the directory of a plain etcd.
+/// Updates Bitnami's state files for the reverted member. Does nothing unless the directory is on a
+/// Bitnami volume.
 pub(super) fn update_files(directory: &Path, member_id: u64) -> io::Result<()> {
     let (id_file, volume) = (directory.join(MEMBER_ID), directory.join(".."));
     // Also recognise a Bitnami volume by its record file. A volume initialised by raft-node's chart
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_change_only_on_a_volume_of_bitnami() {
+    fn member_id_file_is_updated_only_on_a_bitnami_volume() {
         for (present, expected_id) in
             [("data/member_id", Some("ab\n")), (BITNAMI_RECORD, Some("ab\n")), ("data/other", None)]
         {

@@ -12,7 +12,7 @@ use super::Error;
 #[allow(clippy::struct_excessive_bools, reason = "they are independent observations")]
 pub struct RollbackFacts {
     pub is_etcd_running: bool,
-    /// What a start would do with etcd's files.
+    /// What raft-node would do with etcd's files if it were started now.
     pub import: Import,
     /// Whether etcd's data files are in place, rather than absent or moved aside after an import.
     pub has_etcds_data: bool,
@@ -71,7 +71,8 @@ impl Refusal {
 /// Whether the import can be discarded without losing a write: the member has applied nothing
 /// since, and its log holds only no-op entries.
 pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> bool {
-    // Require a checksum: older releases record none, and they leave stale etcd files in place.
+    // An import without a checksum must not be discarded. It was made by an older release, which
+    // leaves stale etcd files in place.
     import.store_checksum.is_some()
         && applied <= snapshot_index(import)
         && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
@@ -83,7 +84,7 @@ pub fn decide(facts: RollbackFacts) -> Decision {
     match facts.import {
         _ if facts.is_etcd_running => Decision::Refuse(Refusal::EtcdIsRunning),
         Import::Refuse(why) => Decision::Conflict(why),
-        // etcd's files are the result of an earlier rollback.
+        // Nothing is left to do if an earlier rollback wrote etcd's current files.
         _ if is_etcd_data_current && facts.was_reverted => Decision::Done,
         // Never replace etcd's current data with a backup, which may be older.
         _ if is_etcd_data_current && facts.names_backup => {

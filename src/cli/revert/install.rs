@@ -77,7 +77,7 @@ pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Er
             wal_dir.display()
         )
     };
-    Err(Error::refused(format!("{why}. Do not start etcd before that")))
+    Err(Error::refused(format!("{why}. Do not start etcd until this is fixed")))
 }
 
 /// Refuses if `--wal-dir` is missing although the files show that the member or etcd ran with it.
@@ -126,8 +126,8 @@ pub(super) fn install(
 ) -> Result<(Footprint, Option<PathBuf>), Error> {
     let failed = |step| move |source| Error::Failed { step, source };
     let wal_dir = wal_dir(config, directory);
-    // Stage the log in `wal_dir` only if that is outside `member`, because `member` is moved away
-    // below.
+    // Stage the new log inside `wal_dir` only if `wal_dir` is outside etcd's `member` directory,
+    // which is moved away below.
     let member = directory.join(MEMBER);
     let is_wal_separate =
         !wal_dir.starts_with(&member) && !resolved(&wal_dir).starts_with(resolved(&member));
@@ -216,7 +216,7 @@ fn stage(
     if is_whole {
         Ok(footprint)
     } else {
-        Err(io::Error::other("the written files differ when read back"))
+        Err(io::Error::other("verification failed: the written files differ when read back"))
     }
 }
 
@@ -242,8 +242,9 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
     }
     sync_directory(wal_dir)?;
     sync_directory(wal_dir.join(".."))?;
-    // Replace the note that blocks etcd with the snapshot directory. A crash in between is safe:
-    // etcd does not start with this log but without its snapshot.
+    // Remove the placeholder file that keeps etcd from starting, and move the snapshot directory to
+    // its path. A crash in between is safe, because etcd refuses to start if the log's snapshot is
+    // missing.
     fs::remove_file(member.join(NOTE))?;
     fs::rename(snap, member.join(NOTE))?;
     sync_directory(&member)

@@ -74,7 +74,8 @@ pub(super) fn repeat(
     write(config, directory, source, Some(Earlier { kept, log: &log }))
 }
 
-/// The folder with etcd's log. None if there is none, or if there are several.
+/// The directory that holds etcd's log. Returns `None` unless exactly one candidate directory holds
+/// a log.
 fn only_log(directory: &Path, kept: &Path, wanted: &Path) -> Result<Option<PathBuf>, Error> {
     let earlier =
         Recorded::read(kept.join(OF_REVERT)).and_then(|settings| settings.wal_dir(directory));

@@ -38,7 +38,7 @@ const TERM_GAP: u64 = 1_000_000;
 
 pub(super) struct SourceDirectory {
     pub(super) directory: NewDirectory,
-    /// The revision and the number of keys of the directory's database.
+    /// The revision and the number of keys that etcd's new database must have when it is read back.
     pub(super) expected: (i64, u64),
     pub(super) machine: Machine,
     /// Notes to print for the operator.

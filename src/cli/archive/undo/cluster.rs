@@ -1,4 +1,4 @@
-//! The reads and the guarded writes of an undo.
+//! The cluster requests of an undo: reads and conditional writes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -93,9 +93,9 @@ async fn lease(client: &mut Client<'_>, id: i64) -> Result<pb::LeaseTimeToLiveRe
     client.read(pb::LeaseTimeToLiveRequest { id, keys: false }, call).await
 }
 
-/// Returns the most recently modified keys that have not changed after `revision`, to identify the
-/// cluster. Old keys would not distinguish a cluster from a copy of it. Returns no keys if the read
-/// is denied or too large.
+/// Samples keys by which to identify the cluster: those with the highest `mod_revision` up to
+/// `revision`. Older keys would not distinguish a cluster from a copy of it. Returns no keys if the
+/// read is denied or too large.
 pub(super) async fn sample(
     client: &mut Client<'_>,
     revision: i64,
@@ -128,7 +128,7 @@ pub(super) async fn scan(
     mut span: Span,
     visit: &mut impl FnMut(&KeyValue),
 ) -> Result<(), Status> {
-    // The size of the values is unknown, so pages begin small.
+    // Start with a small page limit, because the size of the values is unknown.
     let mut limit = 16;
     loop {
         let page = match range(client, span.clone(), limit).await {
@@ -166,9 +166,9 @@ pub(super) async fn skip_ended_leases(
     Ok(())
 }
 
-/// Marks a key that the undo would recreate as skipped if it was written after revision `read_at`.
-/// This needs a watch, because a transaction's comparison cannot detect a key that was created and
-/// deleted again.
+/// Prevents the undo from recreating any key that was written after revision `read_at`. This needs
+/// a watch, because a transaction's comparison cannot detect a key that was created and deleted
+/// again.
 pub(super) async fn skip_rewritten(
     client: &mut Client<'_>,
     spans: &[Span],
@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn span_covers_exactly_its_prefix() {
+    fn key_range_of_a_prefix_covers_exactly_the_keys_with_that_prefix() {
         for (prefix, key, range_end) in [
             (&b"/app/"[..], &b"/app/"[..], &b"/app0"[..]),
             (b"a\xff", b"a\xff", b"b"),

@@ -31,12 +31,13 @@ pub(super) struct Goals<'a> {
     pub(super) ending: Ending,
 }
 
-/// The kind of the last change in the window, or of the change at the target revision.
+/// Classifies the last change to undo or, with `--to`, the change at the target revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// The window ends with the writes of an undo.
+    /// The last of the selected changes was itself written by an undo.
     Undo,
-    /// The target of `--to` deleted keys, so the user may mean the state before it.
+    /// The change at the revision named by `--to` deleted keys, so the user may mean the state
+    /// before that change.
     DeletionAtTarget,
     Other,
 }
@@ -65,8 +66,8 @@ fn for_client(kv: kv::KeyValue) -> KeyValue {
     KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-/// Reads the goals of an undo. `has_others` says whether the archive has histories that `listed`
-/// leaves out.
+/// Reads from the archive the state to which the undo restores each key. `has_others` says whether
+/// the archive has histories that `listed` leaves out.
 pub(super) async fn read<'a>(
     listed: &'a Listed<'_>,
     has_others: bool,
@@ -115,8 +116,8 @@ async fn of_state<'a>(
     Ok(Goals { by_key, spans, state, catalog, revisions: None, ending })
 }
 
-/// Collects each key's goal from the changes to undo, and marks the keys that other changes wrote
-/// afterwards.
+/// Collects the state to restore for each key, from the changes to undo. Also marks the keys that
+/// other changes wrote afterwards.
 #[derive(Default)]
 struct Mistakes {
     by_key: BTreeMap<Bytes, Goal>,
@@ -148,8 +149,9 @@ impl Mistakes {
         }
     }
 
-    /// Records a change to undo. The key's goal is its value after the last change that is kept.
-    /// For example, if `--by ann` finds writes by ann, bob and ann, the key gets bob's value.
+    /// Records a change to undo. The key will get the value of the last earlier change that is not
+    /// undone. For example, if `--by ann` finds writes by ann, bob and ann, the key gets bob's
+    /// value.
     fn take_back(&mut self, revision: i64, KeyChange { key, value, previous }: KeyChange) {
         self.revisions = Some((self.revisions.map_or(revision, |(first, _)| first), revision));
         let goal = self.by_key.entry(key).or_default();
@@ -188,8 +190,8 @@ async fn of_changes<'a>(
         let add = |change: &Change<'_>, changed| mistakes.add(window, change, changed);
         listed.select(catalog, (replayed, filter), add).await.map(|selection| (mistakes, selection))
     };
-    // Replay past the window's end, to detect a deleted key that was later created and deleted
-    // again.
+    // Also replay the changes after the selected window. They show whether a deleted key was later
+    // created and deleted again.
     let (mistakes, selection) = match replay(Window { until: None, ..window }).await {
         Err(failure) if failure.error.is_unreadable_object() && window.until.is_some() => {
             remark(&format!("warning: {}", failure.error));
@@ -209,7 +211,7 @@ async fn of_changes<'a>(
         return Err(Refusal::needs_attention(format!("no archived change matches\n{hints}")));
     };
     selection.hints.iter().for_each(|hint| remark(&format!("warning: {hint}")));
-    // Narrow each span to the changed keys, because the user may lack permission to read more.
+    // Narrow each key range to the changed keys, because the user may lack permission to read more.
     let spans = filter.cover().into_iter().filter_map(|prefix| {
         let mut changed = by_key.keys().filter(|key| key.starts_with(&prefix));
         let first = changed.next()?;
@@ -225,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn undo_restores_the_value_of_the_preceding_kept_change() {
+    fn undo_restores_the_value_of_the_last_earlier_change_that_is_not_undone() {
         // Each letter is a write of the key, from revision 1 on: `s` is selected for the undo, `k`
         // is kept.
         for (writes, earlier_revision, left) in [

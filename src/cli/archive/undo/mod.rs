@@ -182,16 +182,16 @@ async fn plan(
 ) -> Result<(Plan, i64), Refusal> {
     let mut client = access.connect().await?;
     let known = goals.moment();
-    // Identify the cluster by a sample of the whole store, because the selected keys are often
-    // deleted.
+    // Check the cluster's identity with keys sampled from the whole store. The keys selected for
+    // the undo are unsuitable, because they have often been deleted.
     let sample = cluster::sample(&mut client, known.revision).await;
     let sample = client.check("identify the cluster", sample).await?;
     let read = read_cluster(&mut client, goals, options).await;
     let (plan, read_at, foreign) = client.check("read the keys", read).await?;
     let is_foreign =
         |kv: &&KeyValue| contradicts(kv, goals.archived(&kv.key).as_ref(), known.revision);
-    // Look for evidence of a different cluster. Equal ids prove nothing, because many clusters
-    // share an id.
+    // Compare keys and revisions to detect whether the archive belongs to a different cluster.
+    // Equal cluster ids prove nothing, because many clusters share an id.
     let evidence = match foreign.or(sample.iter().find(is_foreign).map(|kv| word(&kv.key))) {
         Some(key) => Some(format!("its key {key} differs, although it is older than that state")),
         None => (read_at < known.revision).then(|| format!("it is only at revision {read_at}")),
@@ -206,7 +206,8 @@ async fn plan(
         }
         remark(&format!("warning: {why}"));
     } else if sample.is_empty() {
-        let why = "no older key of the whole store could be compared with the archive";
+        let why =
+            "could not identify the cluster: no key was available to compare with the archive";
         remark(&format!("warning: {why}, so check that {address} is the right cluster"));
     }
     let place = options.filter.describe();
@@ -277,8 +278,8 @@ async fn check_nothing_is_due(
 ) -> Result<String, Refusal> {
     let has_conflict = plan.changes.iter().any(|change| change.skip == Some(Skip::ChangedSince));
     let skipped = plan.changes.iter().any(|change| change.skip.is_some());
-    // Point out skipped keys: a client may have restored the other keys, and the skipped ones may
-    // be all that the user wants back.
+    // If keys were skipped, do not simply report the undo as done. A client may have restored the
+    // other keys, and the skipped keys may be the only ones that the user wants back.
     let done = if skipped { DONE_IN_PART } else { DONE }.to_owned();
     if plan.has_returned || (goals.ending == Ending::Undo && !has_conflict) {
         return Ok(done);
@@ -294,8 +295,8 @@ async fn check_nothing_is_due(
         let why = if skipped { "every key is skipped" } else { "these changes cancel each other" };
         return fail(why, &look);
     }
-    // Search the archive for an earlier undo. If it only deleted keys, the current keys do not show
-    // that it ran.
+    // Search the archive for an earlier undo. An undo that only deleted keys cannot be detected
+    // from the cluster's current keys.
     let mut last = None;
     let window = Window { since: Some(Target::Revision(target)), until: None };
     let note = |change: &Archived<'_>, _| last = Some((change.at.revision, change.is_undo));
@@ -315,13 +316,17 @@ async fn check_nothing_is_due(
         format!("To take back {what}: raft-node archive undo{flags} --revision {revision}{rest}")
     };
     let hint = match last {
-        // The last archived change of these keys is an undo after the target.
+        // The undo is already done if the last archived change of these keys was made by an undo,
+        // after the target revision.
         Some((revision, true)) if revision > target => return Ok(done),
-        // A write that is not archived yet has restored the target state.
+        // The undo is already done if a write that is not archived yet has restored the target
+        // state.
         _ if has_unarchived_write && !skipped && !scope.keeps_new => return Ok(done),
-        // The user probably meant the state before the deletion.
+        // Suggest undoing the deletion at the target revision: the user probably meant the state
+        // before it.
         _ if ending == Ending::DeletionAtTarget => take_back("that deletion", target),
-        // The user may have meant the state before the last change.
+        // Suggest undoing the last change of these keys: the user may have meant the state before
+        // it.
         Some((revision, _)) if !skipped => take_back("the last change of these keys", revision),
         _ if selection.hints.is_empty() => look,
         _ => selection.hints.join("\n"),

@@ -21,10 +21,11 @@ pub(super) enum Verb {
 /// Why a key is not written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Skip {
-    /// The key has a lease, now or in its earlier state. The lease's owner would not notice the
-    /// write.
+    /// The key is skipped because it has a lease, now or in its earlier state. The lease's owner
+    /// would not notice the undo's write.
     Leased,
-    /// The key's earlier lease has ended. Restored without it, the key would never expire.
+    /// The key is skipped because its earlier lease has ended. Restored without a lease, the key
+    /// would never expire.
     LeaseEnded,
     /// The key is a released lock. Restoring it would give the lock back to its former owner
     /// unnoticed.
@@ -78,15 +79,16 @@ pub(super) enum Left {
     Rewritten,
 }
 
-/// A key that differs from its goal.
+/// A key whose current state differs from the state to restore.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) key: Bytes,
     /// The earlier value and lease. None if the key did not exist.
     pub(super) earlier: Option<(Bytes, i64)>,
-    /// The present revision of the key, which guards the write; 0 if it is absent.
+    /// The key's current `mod_revision`, or 0 if the key is absent. The undo writes the key only if
+    /// this revision is unchanged.
     pub(super) mod_revision: i64,
-    /// Whether the key has a lease, now or in its goal.
+    /// Whether the key has a lease, now or in the state to restore.
     pub(super) is_leased: bool,
     pub(super) skip: Option<Skip>,
 }
@@ -115,16 +117,16 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     /// Whether any selected key exists, either now or in the state to restore.
     pub(super) has_keys: bool,
-    /// Whether some key has already been restored to its goal, for example by an earlier run.
+    /// Whether some key has already been restored, for example by an earlier run of the undo.
     pub(super) has_returned: bool,
 }
 
-/// Compares the cluster's keys with their goals.
+/// Plans an undo by comparing the cluster's keys with the states to restore.
 pub(super) struct Planner {
-    /// The goals of the keys that the scan of the cluster has not found yet.
+    /// The state to restore for each key that the scan of the cluster has not found yet.
     goals: BTreeMap<Bytes, Goal>,
-    /// Whether to delete keys that have no goal, because they did not exist at the target. If
-    /// false, such keys are ignored.
+    /// Whether to delete the keys that are not in `goals`, because they did not exist in the state
+    /// to restore. If false, such keys are ignored.
     deletes_others: bool,
     scope: Scope,
     plan: Plan,
@@ -186,8 +188,8 @@ impl Planner {
     }
 }
 
-/// Whether the cluster's `current` key proves that its state at `revision` differed from the
-/// archived state `earlier`.
+/// Whether the key's `current` state proves that the cluster did not have the archived state
+/// `earlier` at `revision`.
 pub(super) fn contradicts(current: &KeyValue, earlier: Option<&KeyValue>, revision: i64) -> bool {
     if current.mod_revision <= revision {
         return earlier != Some(current);
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn key_whose_past_state_differs_from_the_archive_is_a_contradiction() {
+    fn key_history_that_contradicts_the_archive_is_detected() {
         for (current, earlier, expected) in [
             (kv("new", 3, 6), Some(kv("old", 3, 4)), false),
             (kv("new", 6, 7), Some(kv("old", 3, 4)), false),
