@@ -173,7 +173,7 @@ async fn redial(tunnels: &Arc<dyn Tunnels>, id: NodeId) -> ReadyVoter {
         match dial_until_ready(Arc::clone(tunnels), id).await {
             Ok(voter) => return voter,
             Err(error) => {
-                debug!(peer = id.get(), %error, "could not open a tunnel; retrying")
+                debug!(peer = id.get(), %error, "could not open a forwarding tunnel; retrying");
             }
         }
         sleep(backoff.wait()).await;
