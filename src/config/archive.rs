@@ -73,8 +73,8 @@ pub(crate) enum ArchiveUrl {
 impl ArchiveUrl {
     fn parse(raw: &str) -> Result<Self, String> {
         const FORMS: &str = "a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
-                             az://CONTAINER/PREFIX. The server and the keys have their own \
-                             variables, such as AWS_ENDPOINT_URL";
+            az://CONTAINER/PREFIX. The endpoint and the credentials have their own variables, \
+            such as AWS_ENDPOINT_URL";
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
         // A mistyped URL such as `s3:/bucket` must not become a directory on the member's disk.
         let url = match raw.split_once(':').filter(|(scheme, _)| !scheme.contains('/')) {

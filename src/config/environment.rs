@@ -2,8 +2,8 @@
 //! whitespace that files and shells leave around a value.
 //!
 //! `docker run --env-file` keeps quotes, a file from Windows ends its lines with CR, and neither
-//! expands `~`. Where such a value is valid as it stands, it keeps that meaning and gets a warning:
-//! a changed token or path would separate a member from its cluster or from its data.
+//! expands `~`. A value that is valid with those characters is used unchanged, with a warning.
+//! Altering a token or a path would separate a member from its cluster or from its data.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -14,7 +14,7 @@ const LIMIT_BYTES: RangeInclusive<u64> = 32 << 20..=1 << 50;
 /// With at least this much memory, no default is scaled down.
 const FULL_BYTES: u64 = 8 << 30;
 
-/// The fixed memory that a member needs in addition to 1.5 times its data.
+/// The fixed part of a member's memory need, which is `BASE_BYTES + 1.5 * data size`.
 const BASE_BYTES: u64 = 128 << 20;
 
 /// The worst-case ratio of memory to data size, for any key and value sizes. Under a small memory
@@ -83,8 +83,8 @@ impl MemoryLimit {
         self.bytes.is_some() && !self.is_quota_set
     }
 
-    /// The quota for data with the worst-case memory overhead: at least `least`, and at most
-    /// `quota_bytes`. A quota that was set explicitly is not reduced.
+    /// The quota that fits the memory limit even for keys with the worst-case overhead. The result
+    /// is clamped between `least` and `quota_bytes`. An explicitly set quota is not reduced.
     pub(crate) fn quota_bytes_min(self, quota_bytes: u64, least: u64) -> u64 {
         let limit = self.bytes.filter(|_| !self.is_quota_set).unwrap_or(u64::MAX);
         (limit / MEMORY_PER_DATA_MAX).max(least).min(quota_bytes)

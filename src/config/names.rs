@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hint_names_the_nearest_variable() {
+    fn hint_for_a_misspelt_variable_names_the_most_similar_known_one() {
         for (wrong, right) in [
             ("RAFT_NODEID", "RAFT_NODE_ID"),
             ("RAFT_PEER", "RAFT_PEERS"),

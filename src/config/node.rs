@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn command_needs_only_the_variables_that_it_uses() {
+    fn subcommand_ignores_invalid_values_of_variables_that_it_does_not_use() {
         let read = |pairs: &[(&str, &str)]| {
             let pairs: Vec<_> = pairs.iter().map(|(name, raw)| (name.into(), raw.into())).collect();
             NodeConfig::for_command(&pairs, &[LISTEN]).map(|config| config.client_listen.port())
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_may_serve_only_the_metrics() {
+    fn metrics_port_may_use_tls_while_the_client_port_is_plain() {
         let (plain, metrics) = ((LISTEN, "http://:1"), ("RAFT_METRICS_LISTEN", "https://:2"));
         let config = full(&[TLS, plain, metrics]);
         assert!(config.client_tls.is_none() && config.client_tls_options.elsewhere.is_some());

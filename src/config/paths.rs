@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_url_causes_no_follow_up_faults() {
+    fn url_as_backup_directory_causes_exactly_one_error() {
         let pairs = [("RAFT_BACKUP_DIR", "s3://bucket"), ("RAFT_BACKUP_KEEP", "3")];
         assert_eq!(NodeConfig::from_pairs(pairs).expect_err("a URL").iter().count(), 1);
     }

@@ -17,7 +17,7 @@ const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
 const UNCONFIRMED: &str = "true";
 /// Hexadecimal digits of a cluster id.
 const CLUSTER_DIGITS: usize = 16;
-/// Hexadecimal digits of the checksum of a state.
+/// The number of hexadecimal digits in the checksum that ends a confirmation code.
 const STATE_DIGITS: usize = 8;
 
 /// When empty initial members form a new cluster.
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn last_member_round_trips() {
+    fn force_confirmation_code_round_trips_through_its_text_form() {
         for text in ["1@000000c10057e41d", "18446744073709551615@ffffffffffffffff"] {
             let member: LastMember = text.parse().expect("a member");
             assert_eq!(member.to_string(), text);

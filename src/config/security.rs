@@ -152,11 +152,16 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
         reader.fault(PEERS.ca, "the file with the CA that signs all members' certificates");
     }
     let is_auto = reader.raw("RAFT_NODE_ID").is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
-    // In a pod, skip the check for this member's id: a wildcard certificate covers all ids.
+    // In a pod, do not require the peer certificate to name this member's id: a wildcard
+    // certificate covers all ids.
     let is_pod = reader.is_set(pod::VOLUME);
     let id = id.filter(|_| !is_pod);
     if is_auto && !is_pod && identity == Some(PeerIdentity::Id) {
-        reader.fault(IDENTITY, "host: with RAFT_NODE_ID=auto a certificate cannot name the id");
+        reader.fault(
+            IDENTITY,
+            "the value `host`, because with RAFT_NODE_ID=auto a certificate \
+            cannot name the member id",
+        );
     }
     Some(Settings { member: id.map(NonZeroU64::get), identity: identity?, ..settings })
 }

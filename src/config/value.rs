@@ -97,7 +97,7 @@ pub(super) fn period(raw: &str) -> Option<Duration> {
 /// Parses a duration with units, ignoring case. The error is a suffix for the caller's message.
 fn duration(raw: &str) -> Result<Duration, &'static str> {
     if raw.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("; M may be minutes or months: write m, or days");
+        return Err("; M may be minutes or months: write m for minutes, or give months in days");
     }
     humantime::parse_duration(&raw.to_ascii_lowercase()).map_err(|_| "")
 }
@@ -209,7 +209,9 @@ pub(super) fn size(range: RangeInclusive<u64>, raw: &str) -> Result<u64, String>
         let (least, most) = (shown(*range.start()), shown(*range.end()));
         let cause = match bytes {
             Some(bytes) => format!("; this is {bytes} bytes"),
-            None if raw.contains(',') => "; a comma may be a decimal point or group digits".into(),
+            None if raw.contains(',') => "; a comma may be a decimal point or a thousands \
+                separator, so it is not allowed"
+                .into(),
             None => String::new(),
         };
         format!("a number of bytes from {least} to {most}, such as 512MiB, 2Gi or 1.5GB{cause}")

@@ -23,7 +23,8 @@ pub(super) enum Kind {
     Switch,
     /// Strips blanks only: quotes are valid in the value.
     Literal,
-    /// Strips blanks and quotes, unless the path exists with them. A URL is a fault.
+    /// Strips blanks and quotes, unless a path with exactly those characters exists. A URL is
+    /// rejected.
     Path,
     /// Like `Path`, but the value may be the URL of an archive.
     PathOrUrl,

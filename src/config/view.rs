@@ -244,8 +244,8 @@ impl NodeConfig {
     pub(super) fn view(&self) -> Config {
         let preferred_leader = self.role.priority == Role::voter(true).priority;
         let mut config = with_common_fields!(Config, self, { preferred_leader });
-        // Losing `log_outputs` needs no warning: a program that uses `Config` sets up logging
-        // itself.
+        // `Config` has no field for `log_outputs`, but that needs no warning: a program that uses
+        // `Config` sets up logging itself.
         let kept = Self { log_outputs: self.log_outputs.clone(), ..Self::with_defaults(&config) };
         let differences = [
             ("RAFT_ROLE", self.role.joins_as_replica),
@@ -266,7 +266,8 @@ impl NodeConfig {
         ];
         let lacking = differences.into_iter().filter_map(|(name, is_lost)| is_lost.then_some(name));
         let mut lacking: Vec<_> = lacking.collect();
-        // Also warn if a setting is lost that is missing from the table above.
+        // Fall back to a generic warning if the conversion loses a setting that `differences` does
+        // not cover.
         if lacking.is_empty() && *self != kept {
             lacking.push("a variable");
         }
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn public_config_is_refused_if_it_cannot_hold_a_set_variable() {
+    fn public_config_is_refused_when_it_has_no_field_for_a_configured_variable() {
         let started = |pair| NodeConfig::of_view(&Config::from_pairs([pair]).unwrap());
         for (name, value) in [
             ("RAFT_ALLOWED_ORIGINS", "https://app.test"),

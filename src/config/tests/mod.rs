@@ -134,7 +134,7 @@ fn unspecified_listen_address_is_reached_at_loopback() {
 }
 
 #[test]
-fn other_members_combines_peers_overrides_and_join_addresses() {
+fn list_of_other_members_includes_peer_override_and_join_addresses() {
     let others = |config: Config| -> Vec<String> {
         config.other_members().iter().map(ToString::to_string).collect()
     };
@@ -171,7 +171,7 @@ fn auto_compaction_is_periodic_or_by_revision() {
 }
 
 #[test]
-fn numeric_text_is_not_converted() {
+fn token_and_name_stay_verbatim_when_they_look_like_numbers() {
     let config = config(&[("RAFT_CLUSTER_TOKEN", "00123"), ("RAFT_NODE_NAME", "1.50")]);
     assert_eq!((config.cluster_token.as_str(), config.node_name.as_str()), ("00123", "1.50"));
 }
@@ -184,7 +184,7 @@ fn empty_value_counts_as_unset() {
 }
 
 #[test]
-fn all_faults_are_reported_at_once() {
+fn all_configuration_errors_are_reported_at_once() {
     let lines = faults(&[
         ("RAFT_NODE_ID", "0"),
         ("RAFT_PEER_LISTEN", "node1:5001"),
@@ -201,7 +201,7 @@ fn all_faults_are_reported_at_once() {
 }
 
 #[test]
-fn invalid_values_are_faults() {
+fn invalid_values_are_rejected() {
     for (name, value) in [
         ("RAFT_NODE_ID", "-1"),
         ("RAFT_NODE_ID", "+1"),
@@ -322,7 +322,7 @@ fn client_addresses_are_lists_with_or_without_tls() {
 }
 
 #[test]
-fn tls_options_that_contradict_each_other_are_faults() {
+fn contradictory_tls_options_are_rejected() {
     let (clients, peers) =
         (("RAFT_TLS_SELF_SIGNED", "true"), ("RAFT_PEER_TLS_SELF_SIGNED", "true"));
     let (max, suites) = (("RAFT_TLS_MAX_VERSION", "1.2"), "RAFT_TLS_CIPHER_SUITES");
@@ -357,7 +357,7 @@ fn boundary_values_are_accepted() {
 }
 
 #[test]
-fn invalid_peer_lists_are_faults() {
+fn invalid_peer_lists_are_rejected() {
     for value in [
         "1=node1:5001,1=node2:5001",
         "1=node1:5001,2=NODE1:5001",
@@ -397,7 +397,7 @@ fn joining_needs_an_id_and_an_address() {
 }
 
 #[test]
-fn node_with_peers_and_join_set_joins_only_if_it_is_not_in_peers() {
+fn node_is_an_initial_member_despite_raft_join_when_raft_peers_lists_it() {
     const JOIN: (&str, &str) = ("RAFT_JOIN", "node1:5001,node2:5001");
     let first = config(&[THREE, JOIN, ("RAFT_NODE_ID", "2")]);
     assert_eq!((first.peers.len(), first.join.len()), (3, 2));
@@ -409,7 +409,7 @@ fn node_with_peers_and_join_set_joins_only_if_it_is_not_in_peers() {
 }
 
 #[test]
-fn fault_says_when_the_conflicting_value_is_a_default() {
+fn error_marks_a_conflicting_default_value_as_the_default() {
     let line = fault(&[("RAFT_HEARTBEAT_INTERVAL_MS", "500")], "RAFT_ELECTION_TIMEOUT_MIN_MS");
     assert!(line.contains(r#"="150" (the default): expected at least 1000"#), "{line}");
 }
@@ -460,14 +460,14 @@ fn service_variables_injected_by_kubernetes_are_ignored() {
 }
 
 #[test]
-fn invalid_utf8_is_a_fault() {
+fn value_with_invalid_utf8_is_rejected() {
     let pairs = [("RAFT_CLUSTER_TOKEN", OsString::from_vec(vec![b'a', 0xff]))];
     let faults = Config::from_pairs(pairs).expect_err("must be refused");
     assert_eq!(faults.to_string(), "RAFT_CLUSTER_TOKEN=\"a\u{fffd}\": expected UTF-8 text");
 }
 
 #[test]
-fn fault_truncates_a_long_value() {
+fn error_message_truncates_a_long_value() {
     let line = fault(&[("RAFT_LOG_FORMAT", &"é".repeat(5000))], "RAFT_LOG_FORMAT");
     assert!(line.len() < 400, "{line}");
 }
