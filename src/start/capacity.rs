@@ -17,9 +17,11 @@ pub(crate) const IDLE_BYTES: u64 = 16 << 20;
 const LOADING_BYTES_PER_VERSION: u64 = 128;
 /// The allocator rounds a block up by at most 1/`ROUNDING_PART` of its size.
 const ROUNDING_PART: u64 = 4;
-/// The memory reserved per key while measuring the data: four times the actual need.
+/// The memory budget per key for the pass that measures the data's size. It is four times what that
+/// pass needs.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
-/// The [extra memory](Sizes::extra_memory) of a short key with a small value.
+/// The [memory beyond its reported size](Sizes::extra_memory) that a short key with a small value
+/// uses.
 const EXTRA_MEMORY_BYTES_PER_KEY: u64 = 160;
 
 /// The error for data that exceed the member's quota or memory limit.
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_dropped_before_the_data_are_refused() {
+    fn old_versions_are_dropped_when_only_the_live_data_fit() {
         let over_quota = TooLarge::Quota {
             data: ByteSize(33 * MIB),
             quota: ByteSize(32 * MIB),
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_keys_are_refused_at_a_lower_total_size_than_large_values() {
+    fn small_keys_need_more_memory_than_large_values_of_the_same_total_size() {
         let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |mib: u64, version_bytes: u64| {
             let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB, key_bytes: 0 };
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_count_twice_for_loading() {
+    fn memory_estimate_for_loading_counts_key_bytes_twice() {
         let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |key_mib: u64| {
             let peak = Size { versions: 250_000, bytes: 256 * MIB, key_bytes: key_mib * MIB };
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn too_large_errors_state_the_sizes() {
+    fn error_for_oversized_data_states_the_sizes() {
         let quota = decide(32, Some(128), [40; 3]).unwrap_err().to_string();
         assert!(["40.0 MiB", "32.0 MiB", "160.0 MiB"].iter().all(|size| quota.contains(size)));
         let memory = decide(4096, Some(128), [96; 3]).unwrap_err().to_string();

@@ -21,7 +21,7 @@ pub struct Description {
     pub misplaced: Option<Misplaced>,
     /// In a pod: the member id and the initial members that are recorded on the volume.
     pub owner: Option<ChosenMember>,
-    /// Under the launcher: the member list that the previous start saved.
+    /// The member list that the previous start saved. Only `raft-node etcd` saves one.
     pub known: Option<KnownMembers>,
 }
 

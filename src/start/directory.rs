@@ -41,11 +41,12 @@ pub struct Directory {
     pub is_used: bool,
     /// Whether the log has entries after the initial entry of a new cluster.
     pub has_history: bool,
-    /// Whether a client wrote between the decision to fence the directory and the node's stop.
+    /// Whether a client write arrived after the node decided to fence the directory, but before the
+    /// node stopped.
     pub has_late_writes: bool,
     /// The fingerprint of the backup from which the directory was restored.
     pub restored_from: Option<u64>,
-    /// Whether a replay of the archive has begun.
+    /// Whether a restore from the archive has begun, and has left its temporary backup file here.
     pub has_staged_backup: bool,
     /// Whether a confirmation code for `RAFT_FORCE_NEW_CLUSTER` was ever printed here.
     pub has_force_nonce: bool,
@@ -171,8 +172,8 @@ impl Log {
             refusals: 0,
             nonce: 0,
         };
-        // Read the refusal count and the nonce only for a force, so that damage in their files
-        // cannot stop an ordinary start.
+        // Read the state of the confirmation code only if `RAFT_FORCE_NEW_CLUSTER` is set, so that
+        // damage in these two files cannot stop an ordinary start.
         if config.force_new_cluster.is_some() && !log.is_half_forced() {
             log.refusals = storage::FORCE_REFUSALS.read(disk)?;
             log.nonce = unless_expired(storage::FORCE_NONCE.read(disk)?, now);
@@ -180,8 +181,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Whether forcing a new cluster was interrupted: it is recorded, but its first entry is
-    /// missing.
+    /// Whether forcing a new cluster was interrupted: the new cluster is recorded on disk, but the
+    /// log lacks that cluster's first entry.
     pub(super) fn is_half_forced(&self) -> bool {
         self.forced.as_ref().is_some_and(|new| self.last.index < new.first.index)
     }

@@ -114,8 +114,8 @@ impl StartError {
     }
 }
 
-/// For a foreign directory, returns a hint at the variables that have changed since its creation.
-/// The hint is empty for any other `error`.
+/// If `error` says that the data directory belongs to another member or cluster, returns a hint at
+/// the variables that may have changed. Otherwise returns an empty string.
 fn changed(error: &storage::Error) -> &'static str {
     let storage::Error::ForeignDirectory { found, expected, .. } = error else {
         return "";

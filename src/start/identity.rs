@@ -26,7 +26,7 @@ pub struct Identity {
     pub others: Vec<HostPort>,
     /// The cluster id that the token and `peers` give, without any restore, import or force.
     pub plain_cluster_id: u64,
-    /// The etcd cluster that this member continues.
+    /// The result of the import, if this member's cluster was migrated from etcd.
     pub imported: Option<Outcome>,
 }
 
@@ -96,7 +96,7 @@ impl Identity {
         NodeId::from(self.id)
     }
 
-    /// The request for another member's report.
+    /// Builds the request that asks another member to report its state.
     pub(super) fn inquiry(&self) -> Report {
         Report::inquiry(self.node_id(), self.address.to_string())
     }
@@ -145,13 +145,13 @@ pub(super) fn non_zero(id: NodeId) -> NonZeroU64 {
     NonZeroU64::new(id.get()).expect("ids begin at 1")
 }
 
-/// Whether the member replaces an etcd process, as under the launcher. Like etcd, it then applies
-/// the `--initial-*` settings only while it has no data.
+/// Whether the member replaces an etcd process, as with `raft-node etcd`. Like etcd, it then
+/// applies the `--initial-*` settings only while it has no data.
 pub(super) fn is_launched(config: &NodeConfig) -> bool {
     config.node_id_is_auto && config.etcd_data_dir.is_some()
 }
 
-/// Whether the advertised peer address is probably only a default, because the launcher got no
+/// Whether the advertised peer address is probably only a default, because `raft-node etcd` got no
 /// `--initial-*` flags.
 pub(super) fn lacks_address(config: &NodeConfig) -> bool {
     is_launched(config) && config.peers.len() <= 1 && is_placeholder(&config.peer_advertise)
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn added_member_keeps_the_initial_members_as_contacts_only() {
+    fn added_member_uses_the_configured_peers_only_as_join_addresses() {
         let config =
             NodeConfig::from_pairs([("RAFT_PEERS", "1=a:5001,2=b:5001,3=c:5001")]).unwrap();
         let initial = Identity::configured(&config);

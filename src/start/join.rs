@@ -135,7 +135,8 @@ fn new_directory(
         Some(_) if reply.cluster == 0 || reply.term == 0 || accepted.0 == 0 => {
             Err("its release does not support rejoining after a disk loss")
         }
-        // Keep a directory that the cluster has accepted before: it may hold votes that count.
+        // If the reply repeats the offered directory id, the cluster has accepted this directory
+        // before. Keep the directory, because it may record votes that the member has cast.
         Some(offered) => Ok((offered != accepted).then_some(accepted)),
     }
 }
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_is_emptied_only_if_a_complete_reply_assigns_a_new_directory_id() {
+    fn directory_is_emptied_only_when_the_join_reply_assigns_a_new_directory_id() {
         for (offered, [cluster, term, directory_id], expected) in [
             (None, [7, 0, 0], Some(None)),
             (None, [7, 3, 6], Some(None)),

@@ -1,8 +1,8 @@
-//! The member list that a member under the launcher saves for its next start.
+//! The member list that a member started as `raft-node etcd` saves for its next start.
 //!
 //! etcd reads its `--initial-*` flags only once, so deployments drop them or let them go stale. The
-//! log cannot replace them: it lacks the addresses of the initial members until the membership
-//! changes, and a member whose log is damaged still has to find its cluster.
+//! Raft log is no substitute for those flags: it lacks the addresses of the initial members until
+//! the membership changes, and a member whose log is damaged still has to find its cluster.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -23,7 +23,8 @@ const VERSION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownMembers {
     version: u32,
-    /// [`Identity::plain_cluster_id`], if this is an initial member.
+    /// The cluster id derived from the initial settings ([`Identity::plain_cluster_id`]). `None` if
+    /// this member joined later.
     founded: Option<u64>,
     /// The peer addresses, this member's included.
     pub(crate) members: BTreeMap<NonZeroU64, String>,
@@ -34,7 +35,8 @@ fn path(config: &NodeConfig) -> PathBuf {
 }
 
 impl KnownMembers {
-    /// The members of an opened directory. `membership` is empty in a node that has just joined.
+    /// Builds the member list to save, or `None` unless the member runs as `raft-node etcd`.
+    /// `membership` comes from the log, and is empty in a node that has just joined.
     pub(super) fn of(
         identity: &Identity,
         cluster: &Bootstrap,
@@ -76,7 +78,8 @@ impl KnownMembers {
     /// Merges the saved member list into the identity from the `flags`. Saved addresses win.
     pub(super) fn correct(&self, config: &NodeConfig, flags: Identity, has_data: bool) -> Identity {
         let lists_others = flags.peers.len() > 1;
-        // Without data, a member list in the flags wins, so that the operator can still correct it.
+        // Ignore the saved list if the member has no data and the flags list other members. The
+        // operator can then still correct a wrong list through the flags.
         let Some(own) = self.members.get(&flags.id).filter(|_| has_data || !lists_others) else {
             return flags;
         };

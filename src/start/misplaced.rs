@@ -16,7 +16,8 @@ const DATABASE: &str = "member/snap/db";
 pub enum Misplaced {
     DatabaseInOwn(PathBuf),
     NoteInOwn(PathBuf),
-    /// etcd's directory has the note file of a cluster that began with imported or restored data.
+    /// `RAFT_ETCD_DATA_DIR` has the note file that raft-node leaves in place of etcd's database.
+    /// The note comes from a cluster that began with imported or restored data.
     NoteInNamed(PathBuf),
     DatabaseNearNamed(PathBuf),
 }

@@ -19,18 +19,19 @@ use super::join::Declined;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Asks a pod whether it has data. If `is_empty`, the asking pod meanwhile answers other pods
-    /// that it is empty.
+    /// Asks another pod whether it has data. If `is_empty`, this pod also answers incoming queries
+    /// with "empty" while it waits.
     Pods { is_empty: bool },
-    /// Asks a member for its copy of etcd's data. If `offers`, the asking member meanwhile offers
-    /// its `own` copy.
+    /// Asks a member to describe its copy of etcd's data. If `offers`, this member also describes
+    /// its `own` copy to peers that ask meanwhile.
     Copies { own: Box<Responder>, offers: bool },
     /// Asks a cluster for its member list. All releases support this request.
     Members(Candidate),
     /// Asks whether the peer is an etcd that lists the member at this address as started.
     Etcd(HostPort),
-    /// Asks a member for its survey report. If `listens`, the asking member meanwhile answers
-    /// incoming surveys with `inquiry`, and counts each caller's report as an answer.
+    /// Asks a member to report its state. If `listens`, this member also accepts such requests
+    /// while it waits. It replies to them with `inquiry`, and records each caller's report as an
+    /// answer.
     Reports { inquiry: Box<Report>, listens: bool },
 }
 
@@ -72,10 +73,11 @@ pub enum Answer {
     EmptyPod(String),
     Report(Box<Report>),
     Offer(Offer),
-    /// A member of a cluster that has imported etcd's data.
+    /// The peer is a member of a cluster that has imported etcd's data.
     Imported(Outcome, Option<Box<Report>>),
     Members(Listing),
-    /// For [`Question::Etcd`]: yes. For [`Question::Reports`]: the member runs, but sent no report.
+    /// For [`Question::Etcd`], the peer is an etcd that lists this member as started. For
+    /// [`Question::Reports`], the peer is running, but sent no report.
     Yes,
 }
 
@@ -120,7 +122,8 @@ impl Token {
     }
 }
 
-/// A node that looks for its cluster.
+/// A starting node that asks its peers whether their cluster lists it as a member. This is not a
+/// Raft candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// The node's id, or `None` if the node has to learn it from the cluster.
@@ -129,10 +132,11 @@ pub struct Candidate {
     pub token: Option<Token>,
 }
 
-/// A cluster's answer to a [`Candidate`]: whether it lists the candidate, and its tokens.
+/// A cluster's answer to a joining node: the member that it lists at the node's address, and its
+/// cluster tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The member at the candidate's address.
+    /// The id of the member that the cluster lists at the asking node's address.
     pub listed: Option<NodeId>,
     /// The tokens that the members report. Release 0.2.0 reports none. It also let members join
     /// with any token, so one cluster may have several.
@@ -157,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_token_identifies_the_cluster_only_for_an_initial_member() {
+    fn default_cluster_token_counts_as_unset_for_a_joining_member() {
         let token = |pairs: &[(&str, &str)]| {
             let config = NodeConfig::from_pairs(pairs.iter().copied()).unwrap();
             Token::of(&config, &Identity::configured(&config))

@@ -19,7 +19,8 @@ use super::error::StartError;
 use super::identity::lacks_address;
 use super::pod;
 
-/// How often the files are polled. A changed file takes effect at the second poll that sees it.
+/// How often the TLS files and the root password are polled for changes. A changed TLS file takes
+/// effect at the second poll that sees it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How both ports and all outgoing connections are secured. Clones share the certificates.
@@ -188,7 +189,10 @@ fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
             && let Ok(newer) = read_secret(file)
         {
             secret.follow(&newer);
-            info!("root's password has changed; the members' new secret is accepted too");
+            info!(
+                "root's password has changed; the peer secret derived from the new password is \
+                accepted too"
+            );
         }
     }
 }
@@ -207,7 +211,7 @@ pub(crate) fn warn_of_open_ports(config: &NodeConfig) {
     let first = Endpoint { address: config.client_listen, tls: config.client_tls.is_some() };
     for Endpoint { address, tls } in [&first].into_iter().chain(&config.more_client_listen) {
         if !tls && !address.ip().is_loopback() {
-            let risk = "can read and write all data while logins are off";
+            let risk = "can read and write all data while authentication is off";
             open.push(format!("whoever can connect to {} {risk}", place(address)));
         }
     }

@@ -57,7 +57,8 @@ pub enum Cause {
         wait: Wait,
         failures: Vec<String>,
     },
-    /// The cluster was already forced elsewhere. The value is an address in the new cluster.
+    /// Another member has already used `RAFT_FORCE_NEW_CLUSTER`. The value is an address in its new
+    /// cluster.
     AlreadyForced(String),
     /// Too few initial members have agreed on the revision of a restore.
     Restoring {

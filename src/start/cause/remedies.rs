@@ -266,8 +266,8 @@ fn after_refusal(config: &NodeConfig, by: &HostPort, why: Why) -> Vec<Action> {
     match why {
         Why::IdSpent(free) => as_new_member(config, Some(free), contacts),
         Why::NoMember | Why::IdInUse => as_new_member(config, None, contacts),
-        // Advise taking the id of the member at this address. A member with an automatic id looks
-        // that id up by itself.
+        // The cluster already lists a member at this node's address, so advise using that member's
+        // id. With `RAFT_NODE_ID=auto`, the node finds that id by itself.
         Why::AddressInUse(id) if !config.node_id_is_auto => {
             vec![TakeId(Some(id)), JoinOnly(contacts), StartAgain]
         }

@@ -35,8 +35,9 @@ impl Cause {
                  empty"
             ),
             Self::AlreadyForced(at) => format!(
-                "this cluster was forced already, and its successor runs at {at}. A second force \
-                 would make two clusters, so this confirmation code is no longer valid"
+                "this cluster was forced already (RAFT_FORCE_NEW_CLUSTER), and its successor \
+                 runs at {at}. Forcing it again would make two clusters, so this confirmation \
+                 code is no longer valid"
             ),
             Self::Restoring { failures } => {
                 format!(
@@ -49,8 +50,8 @@ impl Cause {
                  member still answers the cluster"
             ),
             Self::Rival(at) => format!(
-                "a second cluster serves at {at}, and a restore or a force has split it from this \
-                 cluster. Each cluster lacks the other's writes"
+                "a second cluster serves at {at}, and a restore or RAFT_FORCE_NEW_CLUSTER has \
+                 split it from this cluster. Each cluster lacks the other's writes"
             ),
             Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. It \
                                                         cannot be rebuilt until more of the other \
@@ -84,7 +85,9 @@ impl Cause {
                      an id is never used again. Each new member needs an id of its own, {free} or \
                      higher"
                 ),
-                Why::AddressInUse(id) => format!("node {id} has this address already"),
+                Why::AddressInUse(id) => {
+                    format!("node {id} has this address already as its peer address")
+                }
                 _ => declined.text.clone(),
             },
             Self::Pod { wait, failures } => waiting_pod(config, wait) + &details(failures),
@@ -109,16 +112,19 @@ impl Cause {
                 )
             }
             Self::Stalled(Stall::LeftOut(at)) => {
-                format!("has no leader, and the cluster that serves at {at} does not list it")
+                format!(
+                    "has no leader, and the cluster that serves at {at} does not list it as \
+                    a member"
+                )
             }
             Self::Stalled(Stall::Displaced) => "has no leader, and refuses clients, because \
-                another cluster runs at the addresses of its members"
+                another cluster runs at the addresses of its peers"
                 .into(),
             Self::Removed => "removed from the cluster: stopping".into(),
             Self::Misplaced(misplaced) => misplaced_data(config, misplaced),
             Self::EtcdHasData(at) => format!(
                 "there are no data here, but the etcd at {at} lists this member as started, so a \
-                 new cluster would serve an empty store in its place"
+                 new cluster would serve an empty store in place of etcd's data"
             ),
             Self::EtcdRuns => "waits while etcd is running on this directory: all members must be \
                                migrated together"
@@ -127,10 +133,15 @@ impl Cause {
                 into its directory, so each side may have writes that the other lacks"
                 .into(),
             Self::TwoSources if config.restore.is_some() => {
-                "etcd's data were never imported, and RAFT_RESTORE names a backup".into()
+                "etcd's data were never imported, and RAFT_RESTORE names a backup; only one of \
+                 the two can be used"
+                    .into()
             }
             Self::TwoSources => {
-                format!("etcd's data were never imported, and {directory} has other data")
+                format!(
+                    "etcd's data were never imported, and {directory} has other data; only \
+                    one of the two can be used"
+                )
             }
             Self::UnreadableRecord(text) | Self::Crossed(text) => text.clone(),
             Self::UnconfirmedImport { last: Position { term, index }, code } => format!(
@@ -156,8 +167,9 @@ impl Cause {
                 this one. Nothing was changed"
                 .into(),
             Self::Reverted { at, is_outdated: true } => format!(
-                "was reverted to etcd, or etcd has run again here, but its cluster still runs \
-                 raft-node at {at}, and has all data in this member's etcd files"
+                "was reverted to etcd, or etcd has run again here. But its cluster still runs \
+                 raft-node at {at}, and already has everything that is in this member's etcd \
+                 files"
             ),
             Self::Reverted { at, is_outdated: false } => format!(
                 "was reverted to etcd, or etcd has run again here, and the member at {at} was not \
@@ -167,7 +179,7 @@ impl Cause {
             Self::RemovedFromEtcd => StartError::RemovedFromEtcd.to_string(),
             Self::ImportLost => format!(
                 "{directory} is empty, and etcd's files were imported before, so they are stale \
-                 and are not read. This member waits for another one to send the data"
+                 and are not read. This member waits for another member to send the data"
             ),
         }
     }
@@ -205,7 +217,7 @@ fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
             names(pods)
         ),
         Wait::Cluster => format!(
-            "waits for a cluster to join. The initial pods ({}) form one, unless \
+            "waits for a cluster to join. The initial pods ({}) normally form it. They do not if \
              RAFT_BOOTSTRAP=never or RAFT_FORCE_NEW_CLUSTER is set, or a volume has or had data",
             pod.initial_replicas
         ),
@@ -225,11 +237,15 @@ fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
             format!("{own} is a directory of etcd whose data were imported: see {file}")
         }
         Misplaced::NoteInNamed(_) => {
-            format!("etcd's data in {} were imported, and the result is gone", named.display())
+            format!(
+                "etcd's data in {} were imported, and the result is gone: this member no \
+                longer has the imported data",
+                named.display()
+            )
         }
         Misplaced::DatabaseNearNamed(_) => {
             format!(
-                "{} has no data to import, but there is etcd's database {file}",
+                "{} has no data to import, but an etcd database was found at {file}",
                 named.display()
             )
         }
@@ -238,7 +254,7 @@ fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
 
 fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
     let directory = config.data_dir.display();
-    // Under the launcher, print ids in hexadecimal, like `etcdctl member list`.
+    // When running as `raft-node etcd`, print ids in hexadecimal, like `etcdctl member list`.
     let shown =
         |id: NodeId| if is_launched(config) { format!("{:x}", id.get()) } else { id.to_string() };
     let named = fence
@@ -305,7 +321,8 @@ fn newer(fence: &Fence) -> &'static str {
         Some(Newer::Here) if fence.reason == FenceReason::ClusterLeft => {
             "This directory has entries that the new cluster lacks"
         }
-        // Ignore `Here` for a superseded directory: release 0.2.0 recorded it without evidence.
+        // Do not claim that a superseded directory has the newer data. Release 0.2.0 recorded
+        // `Newer::Here` for such directories without evidence.
         Some(Newer::Here) if fence.reason != FenceReason::Superseded => {
             "This side has the newer data"
         }

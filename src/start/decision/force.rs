@@ -28,8 +28,9 @@ impl Rules<'_> {
         let applies = |asked: ForceNewCluster| match asked {
             ForceNewCluster::Unconfirmed => true,
             ForceNewCluster::Confirmed(named) => named == this,
-            // A code with a checksum applies only if this directory has printed a code. Otherwise
-            // the code was meant for an earlier directory.
+            // A confirmation code with a checksum applies only if the member has printed a code
+            // while using this data directory. Otherwise the code was meant for an earlier
+            // directory.
             ForceNewCluster::ConfirmedFor(named, _) => {
                 named == this && self.held.own.has_force_nonce
             }
@@ -44,7 +45,8 @@ impl Rules<'_> {
         let state = state_checksum(log);
         let members = log.members.members();
         let (named, is_code_valid) = match self.config.force_new_cluster {
-            // An interrupted attempt is completed, even if the variable is unset by now.
+            // Complete an interrupted attempt to force a new cluster, even if
+            // `RAFT_FORCE_NEW_CLUSTER` is unset by now.
             _ if log.is_half_forced() => return act(OpenAct::Force),
             None => return Continue(()),
             // Ignore etcd's `--force-new-cluster` in a single-member cluster. The flag is harmless
@@ -54,28 +56,32 @@ impl Rules<'_> {
             {
                 return self.ignore_force("this is the only member");
             }
-            // Before a code is printed, store the nonce that is part of it.
+            // A confirmation code depends on a nonce, so store the nonce before printing the code.
             Some(ForceNewCluster::Unconfirmed) if log.nonce == 0 => {
                 return act(OpenAct::WriteNonce);
             }
-            // Exit with an error that contains the code.
+            // Exit with an error that contains the confirmation code.
             Some(ForceNewCluster::Unconfirmed) => {
                 let (last, revision, confirmed) = (log.last, log.revision, this);
                 return refuse(NewClusterError::Unconfirmed { last, revision, confirmed, state });
             }
-            // A code without a checksum is valid until the first refusal.
+            // A confirmation code without a checksum is valid only until an attempt to force a new
+            // cluster is refused.
             Some(ForceNewCluster::Confirmed(named)) => (named, log.refusals == 0),
-            // A code with a checksum is valid only for the state in which it was printed.
+            // A confirmation code with a checksum is valid only if the member's state has not
+            // changed since the code was printed.
             Some(ForceNewCluster::ConfirmedFor(named, given)) => (named, given == state),
         };
         if named.node_id != this.node_id {
-            self.ignore_force("it names another member")
+            self.ignore_force("the confirmation code names another member")
         } else if named != this {
-            self.ignore_force("it names a cluster that this member is not in, or has left")
+            self.ignore_force(
+                "the confirmation code names a cluster that this member is not in, or has left",
+            )
         } else if !is_code_valid {
             self.ignore_force(
-                "it was refused, has expired, or is for another state of the directory; set the \
-                 variable to `true` to print a new code",
+                "the confirmation code was refused earlier, has expired, or is for another state \
+                 of the directory; set the variable to `true` to print a new code",
             )
         } else if members.is_empty() {
             // The log has no members: the cluster has accepted this member, but not sent the data
@@ -124,9 +130,9 @@ impl Rules<'_> {
                 answers.iter().filter(|(_, answer)| !matches!(answer, Answer::Silence(_)));
             *id == own || answered.any(|(at, _)| address(*id).as_ref() == Some(at))
         };
-        // Also refuse if a leader reports a quorum of its own voters, because this log may be out
-        // of date. Example: member 1's log has the voters 1, 2 and 3. Members 4 and 5 have since
-        // replaced 2 and 3, and form a quorum.
+        // Also refuse to force a new cluster if a leader reports that it has a quorum. The voter
+        // list in the local log may be out of date. Example: member 1's log has the voters 1, 2 and
+        // 3. Members 4 and 5 have since replaced 2 and 3, and form a quorum.
         let leaders = self.reports(&question).into_iter().filter(|report| {
             report.leads
                 && report.cluster_id == log.cluster_id
@@ -142,7 +148,8 @@ impl Rules<'_> {
     }
 }
 
-/// Returns the error that refuses the force, if a majority of the `voters` is reachable.
+/// Returns the error that refuses to force a new cluster, if a majority of the `voters` is
+/// reachable.
 fn quorum_error(
     voters: &BTreeSet<NodeId>,
     is_reachable: impl Fn(&NodeId) -> bool,
@@ -164,11 +171,11 @@ fn state_checksum(log: &Log) -> u32 {
     }
 }
 
-/// Whether `report` comes from a cluster that was forced from this member's history. A predecessor
-/// of this member's cluster does not count.
+/// Whether `report` comes from a cluster that `RAFT_FORCE_NEW_CLUSTER` has split off from this
+/// member's cluster. A predecessor of this member's cluster does not count.
 ///
-/// If the report has no ancestry, the same founding time with a different cluster id counts as
-/// evidence, because only a force produces that combination.
+/// A report may not list its cluster's predecessors. Then the same founding time with a different
+/// cluster id counts as evidence, because only forcing a new cluster produces that combination.
 fn is_successor(report: &Report, log: &Log) -> bool {
     let Lineage { origin_ms, ancestry, .. } = &log.lineage;
     let is_forced = report.ancestry.force_from(log.cluster_id).is_some()

@@ -23,12 +23,13 @@ const ELECTION_WAIT: Duration = Duration::from_secs(15);
 /// The other members' answers about their copies of etcd's data, sorted by kind.
 #[derive(Default)]
 struct OtherCopies<'a> {
-    /// The offers from members of the same etcd cluster.
+    /// The descriptions of the data that other members of the same etcd cluster hold.
     offers: Vec<Offer>,
-    /// The addresses that gave no usable offer, each with its reason.
+    /// The addresses that reported no usable copy of etcd's data, each with the reason.
     failures: Vec<String>,
     former_peers: Vec<FormerPeer<'a>>,
-    /// Whether a peer still runs on an import that is older than this member's copy.
+    /// Whether a peer still runs raft-node on data that were imported before this member's etcd
+    /// files were last written.
     has_older_import: bool,
     /// Whether some address answered with the data of another cluster or member.
     has_rival: bool,
@@ -37,7 +38,7 @@ struct OtherCopies<'a> {
 /// A peer that stayed on raft-node when this member was rolled back to etcd.
 struct FormerPeer<'a> {
     address: &'a HostPort,
-    /// Whether the peer's cluster has a leader, and all data of this member's copy.
+    /// Whether the peer's cluster has a leader and holds all the data in this member's etcd files.
     supersedes_copy: bool,
 }
 
@@ -84,9 +85,9 @@ impl Rules<'_> {
         let awaits_election = has_older_import && !is_outdated && self.facts.waited < ELECTION_WAIT;
         let turn = copy.offer.turn(&copy.voters, &offers);
         Break(match (turn, reverted) {
-            // Wait briefly before refusing, because the remedy depends on whether the former
-            // cluster has a leader. Example: member 1 was rolled back to etcd, all machines reboot,
-            // and members 2 and 3 are still electing.
+            // Wait briefly before refusing the import, because the advice to the operator depends
+            // on whether this member's former raft-node cluster has a leader. Example: member 1 was
+            // rolled back to etcd, all machines reboot, and members 2 and 3 are still electing.
             (_, Some(cause)) if awaits_election => Step::Wait(cause),
             // Refuse the import while the former raft-node cluster still runs. Example: only member
             // 1 was rolled back to etcd, and is migrated again. Its import would compete with
@@ -100,14 +101,17 @@ impl Rules<'_> {
             (Turn::Own, _) if is_outvoted(copy.committed, &copy.voters, &offers) => {
                 Step::Refuse(Cause::Outvoted)
             }
-            // All voters have made offers, and this member's copy is the best.
+            // All voters have described their copies of etcd's data. This member's copy is the
+            // best, so import it.
             (Turn::Own, _) => Step::Act(ImportAct::Install { is_alone }),
-            // All voters have made offers, and another member imports its copy.
+            // All voters have described their copies of etcd's data, and another member's copy is
+            // the best. Wait for that member's import.
             (Turn::Other, _) => Step::Wait(Cause::Importer { failures }),
-            // Offers are missing, and a peer was not rolled back: report that peer as the cause.
+            // Some voters have not described their etcd data, and one peer was not rolled back to
+            // etcd with this member. Wait, and name that peer as the cause.
             (Turn::Missing(_), Some(cause)) => Step::Wait(cause),
-            // Wait for offers from all voters, not only a majority. Example: members 1 and 2 are
-            // migrated while member 3 still runs etcd, so neither imports yet.
+            // Wait until all voters, not only a majority, have described their etcd data. Example:
+            // members 1 and 2 are migrated while member 3 still runs etcd, so neither imports yet.
             (Turn::Missing(missing), None) => {
                 let missing = missing.into_iter().cloned().collect();
                 Step::Wait(Cause::NotMigrated { missing, failures, has_rival })
@@ -115,8 +119,8 @@ impl Rules<'_> {
         })
     }
 
-    /// Asks the other members for their copies of etcd's data. Ends the decision if one of them
-    /// has already completed the import.
+    /// Asks the other members for their copies of etcd's data. Returns early with the next step if
+    /// one of them has already completed the import.
     fn ask_for_copies(
         &self,
         responder: &Responder,
@@ -128,16 +132,18 @@ impl Rules<'_> {
         let mut addresses: BTreeSet<HostPort> = self.config.other_members().into_iter().collect();
         let known = copy.members.iter().chain(&copy.voters).filter(|member| member.id != member_id);
         addresses.extend(known.filter_map(|member| member.address().parse().ok()));
-        // A member that continues alone makes no offer. Example: if member 1 made one, members 2
-        // and 3 would have all offers, and could import a second cluster.
+        // A member that imports alone does not offer its etcd data to its peers. Otherwise the
+        // peers would have offers from all voters, and could start their own import as a second
+        // cluster.
         let question = Question::Copies { own: Box::new(responder.clone()), offers: !is_alone };
         let mut others = OtherCopies::default();
         for (address, answer) in self.ask(question, &Vec::from_iter(addresses))? {
             match answer {
                 // The peer waits to import the same etcd cluster.
                 Answer::Offer(offer) if offer.cluster_id == cluster_id => {
-                    // Check the peer's id too. A rollback to etcd changes the member ids, so a
-                    // mismatch can mean that only one of the two copies comes from a rollback.
+                    // Check that the peer has the member id that the local files list for its
+                    // address. A rollback to etcd changes the ids, so they can differ if only one
+                    // of the two members was rolled back.
                     let mut expected =
                         copy.voters.iter().filter(|voter| voter.address() == address.as_str());
                     if expected.any(|voter| voter.id != offer.member_id) {
@@ -148,7 +154,8 @@ impl Rules<'_> {
                     }
                     others.offers.push(*offer);
                 }
-                // The peer has imported this etcd cluster. Follow it, unless this copy is newer.
+                // The peer has already imported this etcd cluster. Get the data from that peer,
+                // unless the local etcd files are newer than its import.
                 Answer::Imported(outcome, report) if outcome.cluster_id == cluster_id => {
                     if !copy.is_after(outcome) {
                         return Break(self.follow_import(copy, outcome));
@@ -158,11 +165,13 @@ impl Rules<'_> {
                         report.as_ref().is_some_and(|report| supersedes(report, copy));
                     others.former_peers.push(FormerPeer { address, supersedes_copy });
                 }
-                // The peer's cluster once had this member, and still serves all of its data.
+                // This member once ran in the peer's cluster. That cluster still serves, and has
+                // all of this member's data.
                 Answer::Report(report) if copy.was_in(report) && supersedes(report, copy) => {
                     others.former_peers.push(FormerPeer { address, supersedes_copy: true });
                 }
-                // The peer's cluster once had this member, but lacks a leader or some of its data.
+                // This member once ran in the peer's cluster. That cluster has no leader, or lacks
+                // some of this member's data.
                 Answer::Report(report) if copy.was_in(report) && may_revert(copy, report) => {
                     others.former_peers.push(FormerPeer { address, supersedes_copy: false });
                 }
@@ -193,7 +202,7 @@ impl Rules<'_> {
     }
 }
 
-/// Whether the cluster that sent `report` has a leader, and all data of `copy`.
+/// Whether the cluster that sent `report` has a leader and holds all the data in `copy`.
 ///
 /// A leader alone is not enough. Example: members 1 and 2 are rolled back to etcd. Member 3 may
 /// lack their last writes, but still reports a leader until its election timeout.
@@ -203,7 +212,7 @@ fn supersedes(report: &Report, copy: &EtcdCopy) -> bool {
     report.has_leader == Some(true) && has_all
 }
 
-/// Whether rolling the sender of `report` back to etcd would give it a copy of the same etcd
+/// Whether the sender of `report`, if it were rolled back to etcd, would be in the same etcd
 /// cluster as `copy`.
 fn may_revert(copy: &EtcdCopy, report: &Report) -> bool {
     let is_member = copy.members.iter().any(|member| member.address() == report.address);
@@ -222,13 +231,15 @@ pub(crate) fn check_copy(config: &NodeConfig, copy: &EtcdCopy) -> Result<bool, B
     let this = LastMember { node_id: config.node_id, cluster_id: copy.offer.cluster_id };
     let state = crc32c::crc32c([term, index].map(u64::to_le_bytes).as_flattened());
     match config.force_new_cluster.filter(|_| copy.members.len() > 1) {
-        // The code names this member and the current end of its log.
+        // The confirmation code names this member and the current end of its log.
         Some(asked) if asked == ForceNewCluster::ConfirmedFor(this, state) => Ok(true),
-        // The code is missing, or is for another state of this member: print the right code.
+        // The confirmation code is missing, or is for another state of this member: print the right
+        // code.
         Some(asked) if asked.member().is_none_or(|named| named == this) => {
             Err(Box::new(Cause::UnconfirmedImport { last, code: format!("{this}-{state:08x}") }))
         }
-        // The code names another member or cluster, or no force applies.
+        // Do not import alone: the confirmation code names another member or cluster, the variable
+        // is unset, or there are no other members.
         Some(_) | None => Ok(false),
     }
 }

@@ -53,8 +53,9 @@ impl Rules<'_> {
         applicant: &Applicant,
         addresses: &[HostPort],
     ) -> Rule<ClusterAct, Cause> {
-        // Skip the token check if the request carries a cluster id, which is better evidence. Skip
-        // it under the launcher too: etcd ignores a joining member's token, so flags often omit it.
+        // Do not compare cluster tokens if the request carries a cluster id, which identifies the
+        // cluster better. Do not compare them under `raft-node etcd` either: etcd ignores a joining
+        // member's token, so flags often omit it.
         let names_cluster = matches!(applicant, Applicant::Lost { is_empty: false, .. })
             && self.held.own.cluster.is_some();
         let token =

@@ -126,7 +126,8 @@ impl Rules<'_> {
             // An initial member keeps the configured peers, because its log may lack their
             // addresses.
             Some(id) if is_initial(id) => Identity::initial(config, id),
-            // An added member needs no configured peers: adding it put all addresses into the log.
+            // A member that joined later needs no configured peers. The membership change that
+            // added it wrote all addresses to the log.
             Some(id) => Identity::added(config, id),
             // An empty member with no cluster to join derives its id from its name.
             None if config.join.is_empty() => Identity::configured(config),
@@ -249,7 +250,8 @@ impl Rules<'_> {
         mutate!(FenceForgotten => let fence = None);
         let is_emptied = fence.is_some_and(|fence| fence.reason == FenceReason::Emptied);
         let forced = self.config.force_new_cluster.filter(|_| own.accepted_by().is_none());
-        // Check the fence before the damage, so that a rebuild for damage cannot bypass a fence.
+        // Handle a fence first. Otherwise a directory that is both fenced and damaged would be
+        // rebuilt, although the fence may forbid that.
         let cause = match (fence, &own.damage, forced) {
             // Keep a directory that got a write after it was fenced as empty. Example: empty
             // members 1 and 2 form a cluster, member 3 returns with the old data, and a client
@@ -260,7 +262,8 @@ impl Rules<'_> {
             }
             // An emptied or rolled-back directory is rebuilt.
             (Some(fence), ..) if fence.reason.is_rebuilt() => fenced(fence),
-            // Any other fence needs a decision by the operator.
+            // If the directory is fenced for any other reason, refuse to start: the operator must
+            // decide.
             (Some(fence), ..) => return Break(Step::Refuse(fenced(fence))),
             // A damaged directory is rebuilt.
             (None, Some(damage), _) => Cause::Damaged(damage.clone()),
@@ -276,7 +279,8 @@ impl Rules<'_> {
             }
             (None, None, _) => return Continue(()),
         };
-        // Try the addresses in the fence first: they are more recent than the configured ones.
+        // Try the peer addresses recorded in the fence file first: they are more recent than the
+        // configured ones.
         let contacts = fence.iter().flat_map(|fence| &fence.contacts);
         let contacts: Vec<_> = contacts.filter_map(|text| text.parse().ok()).collect();
         let configured = identity.others.iter().filter(|other| !contacts.contains(*other));
@@ -286,7 +290,8 @@ impl Rules<'_> {
         }
         let is_damage = matches!(cause, Cause::Damaged(_));
         self.warnings.push(format!(
-            "{}. The other members are asked to take this one back with an empty directory",
+            "{}. The other members are asked to take this one back with an empty directory, and \
+             to send it their data",
             if is_damage { cause.describe(self.config) } else { cause.explain(self.config) }
         ));
         let applicant = Applicant::Lost { is_empty: is_emptied, contacts };
@@ -303,8 +308,8 @@ impl Rules<'_> {
         let is_added = identity.peers.is_empty() && identity.imported.is_none();
         let is_shared = config.is_bootstrap_shared && config.pod.is_none();
         if is_added && is_shared && config.bootstrap != BootstrapPolicy::Never {
-            // A member that has already joined only warns: stopping it would protect no data, and
-            // could cost the quorum.
+            // Refuse only a member that has not joined yet. A member that has joined gets a
+            // warning, because stopping it would protect no data and could cost the quorum.
             if self.held.own.accepted_by().is_none() {
                 return Break(Step::Refuse(Cause::UnknownToEmptyMembers));
             }
@@ -313,7 +318,8 @@ impl Rules<'_> {
         Continue(())
     }
 
-    /// The cluster of an initial member, which may begin with a backup.
+    /// Determines the cluster of an initial member. The cluster may be one that is restored from a
+    /// backup.
     fn initial_cluster(&self, identity: &Identity, search: &Search) -> Rule<ClusterAct, Bootstrap> {
         let (config, own) = (self.config, &self.held.own);
         // Form no empty cluster while a peer still runs etcd with the data. Example: members 1 and

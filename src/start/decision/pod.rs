@@ -134,7 +134,8 @@ impl Rules<'_> {
                     Ok(pod::Answer::Empty)
                 }
                 Answer::Silence(why) => Err(why.as_str()),
-                _ => Err("another pod answers at its address"),
+                _ => Err("a different pod answered at that pod's address; the DNS record may be \
+                    stale"),
             };
             failures.extend(
                 answer.as_ref().err().map(|why| format!("{}: {why}", pod.address.name_of(other))),
@@ -156,8 +157,8 @@ impl Rules<'_> {
     ) -> Rule<OpenAct> {
         mutate!(ForeignVolumeServed => return Continue(()));
         let Some(pod) = &self.config.pod else { return Continue(()) };
-        // Allow a sole voter, which dials nobody, and a member whose operator has set the new
-        // addresses in `RAFT_PEER_OVERRIDES`.
+        // Accept a moved volume in two cases: the member is the sole voter and so dials nobody, or
+        // the operator has set the new addresses in `RAFT_PEER_OVERRIDES`.
         if is_quorum(&log.members, |id| id == identity.node_id())
             || !self.config.peer_overrides.is_empty()
         {

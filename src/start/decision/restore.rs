@@ -21,7 +21,8 @@ use super::step::{ClusterAct, OpenAct, Rule, Rules, Search, Step, act};
 const EMPTY_REVISION: i64 = 1;
 
 impl Rules<'_> {
-    /// Lifts the fence of an empty member if the peer that caused it is itself waiting to restore.
+    /// Unfences an empty member if the peer that it expects data from is itself waiting to restore
+    /// a backup.
     ///
     /// Example: member 2 gets `RAFT_RESTORE` first, so empty member 1 fences itself and waits to be
     /// rebuilt. Member 2 has no quorum to do that. Once member 1 has the variable too, it must take
@@ -101,7 +102,8 @@ impl Rules<'_> {
                 // Adopt the revision of a restore that the peers have completed. Example: members 1
                 // and 2 have restored the backup and serve, and member 3 starts an hour later.
                 Some(revision) if self.is_latecomer(identity, report) => return adopt(revision),
-                // Ignore a peer with other data if its cluster cannot rebuild this member.
+                // This peer's data do not come from the backup, and its cluster cannot rebuild this
+                // member. Ignore the peer.
                 None if !can_rebuild(report, identity) => {}
                 // Rejoin instead of restoring. Example: member 3 loses its disk months after a
                 // restore, with `RAFT_RESTORE` still set. Members 1 and 2 have newer data.
@@ -144,8 +146,9 @@ impl Rules<'_> {
         report.ancestry.forces.is_empty() && (has_begun || !report.has_met(identity.node_id()))
     }
 
-    /// Restores the backup if the directory is blank. A directory with data ignores `RAFT_RESTORE`
-    /// with a warning, but is refused if its cluster began empty and never had a key.
+    /// Restores the backup if the directory is blank. Otherwise `RAFT_RESTORE` is ignored with a
+    /// warning. Exception: if the directory's cluster began empty and never had a key, the start is
+    /// refused.
     ///
     /// Example: members 1 and 2 are wiped for a restore, restart before the variable is set, and
     /// form an empty cluster. The operator must not mistake that for the restored cluster.
@@ -194,8 +197,8 @@ fn disagreement(answer: &Answer, family: Option<u64>) -> &'static str {
         Answer::Report(report) if report.family != family => {
             "it has another token, or other initial members"
         }
-        Answer::Report(_) => "it has another backup or bump",
+        Answer::Report(_) => "it has another backup file or revision bump",
         Answer::Yes => "it refuses this member's certificate or secret",
-        _ => "it is down, or its own log says what it waits for",
+        _ => "it is down, or still starting: see that member's log",
     }
 }

@@ -29,7 +29,7 @@ pub(in crate::start) struct StartFacts {
     pub has_listened: bool,
 }
 
-/// The progress of the second phase, which finds the member's cluster.
+/// The progress of the second startup phase, which finds the member's cluster.
 #[derive(Clone, Debug, Default)]
 pub(in crate::start) struct Search {
     /// Whether a lost directory may be rebuilt. False if a calling program blocks on the start,
@@ -39,7 +39,7 @@ pub(in crate::start) struct Search {
     pub joined: Option<Bootstrap>,
     /// The restore plan. Set by [`ClusterAct::ReadBackup`].
     pub plan: Option<Plan>,
-    /// Whether [`ClusterAct::Record`] has written the plan to the directory.
+    /// Whether [`ClusterAct::Record`] has written the restore plan to the data directory.
     pub is_plan_recorded: bool,
 }
 
@@ -53,9 +53,10 @@ pub(in crate::start) struct Decision<A> {
 /// The next step of a start. `A` is the type of the actions that are specific to one phase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::start) enum Step<A> {
-    /// Ask these addresses, and add their answers to the round.
+    /// Send the question to these addresses, and record the answers for the next decision.
     Ask(Question, Vec<HostPort>),
-    /// Open the peer port for this question, and wait long enough for running members to call.
+    /// Open the peer port to answer this kind of question, and wait long enough for running members
+    /// to contact this one.
     Listen(Question),
     /// Pause, and begin another round.
     Wait(Cause),
@@ -72,7 +73,7 @@ pub(in crate::start) enum IdentifyAct {
     Import(PathBuf),
     /// Delete the member's own record of an import, so that a backup can be restored.
     ForgetImport,
-    /// Write the record, and end the phase with this identity.
+    /// Write the [`Record`] to disk, and end the first startup phase with this identity.
     Become(Identity, Record),
 }
 
@@ -91,7 +92,7 @@ pub(in crate::start) enum ImportAct {
 pub(in crate::start) enum ClusterAct {
     /// Send a request to join to the `join_target`.
     Join { join_target: HostPort, applicant: Applicant, replaces: Option<NodeId> },
-    /// Remove the fence and the files of a directory that holds no client's write.
+    /// Unfence the data directory and delete its files. Used only if it holds no client write.
     Clear,
     /// Read the backup in `RAFT_RESTORE`, and make a plan for it.
     ReadBackup,
@@ -120,7 +121,7 @@ pub(in crate::start) enum OpenAct {
 #[derive(Clone, Debug)]
 pub(in crate::start) enum Record {
     Nothing,
-    /// Both copies of the record of an import.
+    /// The import record, which is written to both the data directory and etcd's directory.
     Import(ImportRecord),
     /// In a pod: move any old data directory aside, and record the chosen member on the volume.
     VolumeOwner(Volume, ChosenMember),
@@ -152,8 +153,8 @@ impl<'a> Rules<'a> {
         Decision { step, warnings: rules.warnings }
     }
 
-    /// Returns the answers from `addresses`, in their order. If the round lacks any, ends the
-    /// decision with a [`Step::Ask`] for them.
+    /// Returns the answers from `addresses`, in their order. If some addresses have not been asked
+    /// yet, returns early with a [`Step::Ask`] for them.
     pub(super) fn ask<A>(
         &self,
         question: Question,

@@ -1,4 +1,4 @@
-//! The second phase: in which cluster does the member start?
+//! The second startup phase, which determines the cluster in which the member starts.
 
 use crate::raft::DirectoryId;
 use crate::start::decision::{self, ClusterAct, Search};

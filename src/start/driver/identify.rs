@@ -1,4 +1,4 @@
-//! The first phase: which member is this?
+//! The first startup phase, which determines the member's id.
 
 use std::path::Path;
 

@@ -29,8 +29,8 @@ pub struct Opened<D: Disk> {
 }
 
 impl<P: Platform> Start<'_, P> {
-    /// Replays the directory, and applies any restore or force. Either of those causes another
-    /// replay.
+    /// Replays the log in the data directory. Then restores a backup or forces a new cluster if
+    /// that is requested, and in that case replays the log again.
     pub async fn open(
         &mut self,
         cluster: Bootstrap,
@@ -95,8 +95,8 @@ impl<P: Platform> Start<'_, P> {
         Ok(self.finish(Bootstrap { cluster_id: log.cluster_id, ..cluster }, disk, replayed, log)?)
     }
 
-    /// Saves the member list and, in a directory without a history, the founding time. Then builds
-    /// the settings for the survey.
+    /// Saves the member list, and the cluster's founding time if the directory has no data yet.
+    /// Then builds the settings for the survey, in which members compare their histories.
     fn finish(
         &mut self,
         bootstrap: Bootstrap,

@@ -1,4 +1,4 @@
-//! The steps that all phases share: asking, waiting and refusing.
+//! The steps that all startup phases share: querying peers, waiting, and refusing to start.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::start::platform::{DiskOf, Platform};
 use crate::start::round::{Answer, Question, Round};
 use crate::storage::{self, Fence};
 
-/// The bounds of the backoff between rounds. The backoff grows because a peer that still runs etcd
-/// logs every request.
+/// The bounds of the backoff between two rounds of queries to the peers. The backoff grows because
+/// a peer that still runs etcd logs every request.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -89,10 +89,11 @@ impl<'a, P: Platform> Runner<'a, P> {
         let mut answers = self.platform.ask(&question, addresses).await?;
         if let Question::Reports { .. } = question {
             let mut callers = self.platform.take_callers();
-            // Drop callers that have neither a cluster nor a backup, such as empty pods. They must
-            // not count as running voters.
+            // Drop callers that neither run in a cluster nor have `RAFT_RESTORE` set, such as empty
+            // pods. They must not count as running voters.
             callers.retain(|caller| !caller.is_inquiry() || caller.names_backup);
-            // If a member has both called and answered, keep its answer, which is more recent.
+            // If a peer has sent a report both in its own request and in a response, keep the one
+            // in the response, which is more recent.
             callers.retain(|caller| {
                 !answers
                     .iter()

@@ -21,9 +21,11 @@ pub struct EtcdCopy {
     pub committed: Position,
     /// The members at the end of the log.
     pub members: Vec<Member>,
-    /// Every member that is a voter before or after any membership change that may be uncommitted.
+    /// All possible voters. If a membership change may be uncommitted, this includes the voters
+    /// from both before and after it.
     pub voters: Vec<Member>,
-    /// False if etcd has only been started on an empty directory.
+    /// Whether the directory has data. False if etcd created it, but never elected a leader or
+    /// stored anything.
     pub has_data: bool,
     /// The last log entry. A later start compares it and `database_checksum` with etcd's files, to
     /// detect that etcd has run again.
@@ -55,13 +57,14 @@ impl EtcdCopy {
     /// Example: only member 1 is rolled back to etcd and migrated again. Members 2 and 3 keep
     /// serving.
     pub(in crate::start) fn was_in(&self, report: &Report) -> bool {
-        // Try the id derived from the name, and the id in etcd's files. A rollback keeps the
-        // member's id, and an added member's id is not derived from its name.
+        // The member may have run under either of two ids. An imported member's id is derived from
+        // its name. A member that was added later has another id, which a rollback writes into
+        // etcd's files.
         let ids = [self.own().map(id_of), NodeId::new(self.offer.member_id)];
         ids.into_iter().flatten().any(|id| has_met(report, id))
     }
 
-    /// Whether this copy was made after the import with this `outcome`.
+    /// Whether these etcd files are newer than the import that produced `outcome`.
     pub(in crate::start) fn is_after(&self, outcome: &Outcome) -> bool {
         let own = self.offer;
         let is_reverted = |member: &Successor| {
@@ -152,7 +155,9 @@ fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>,
     };
     let members: Vec<_> = members.iter().map(successor).collect::<Result<_, _>>()?;
     if members.iter().map(|member| member.id).collect::<BTreeSet<_>>().len() < members.len() {
-        return Err("the names of two members give the same id: rename one in etcd".to_owned());
+        return Err(
+            "two members' names hash to the same member id: rename one of them in etcd".to_owned()
+        );
     }
     Ok(members)
 }

@@ -13,7 +13,7 @@ pub enum Found {
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent observations")]
 pub struct ImportFacts {
-    /// The record in the member's directory.
+    /// The cluster id in the import record in the member's data directory.
     pub own: Found,
     /// The record beside etcd's files.
     pub marker: Found,
@@ -21,7 +21,7 @@ pub struct ImportFacts {
     pub directory: Found,
     /// Whether `RAFT_RESTORE` is set.
     pub names_backup: bool,
-    /// Whether etcd's directory has data, and no marker.
+    /// Whether etcd's directory has data, but no record of an earlier import.
     pub has_unmarked_data: bool,
     /// Whether the import was interrupted: the member has written its record, but not the data.
     pub is_unfinished: bool,
@@ -66,17 +66,20 @@ pub fn decide(facts: ImportFacts) -> Decision {
         _ => decision,
     };
     match (facts.own, facts.marker) {
-        // The import stopped before it wrote the data and the marker.
+        // The import stopped before it wrote the data and marked etcd's directory as imported, so
+        // repeat it.
         (Found::Cluster(_), Found::Nothing) if facts.is_unfinished => Decision::Repeat,
         // The member's own record shows a completed import.
         (Found::Cluster(_), _) => resume(Decision::Resume),
-        // Only the marker in etcd's directory shows the import.
+        // The member's own import record is missing or unreadable, but the copy in etcd's directory
+        // shows an earlier import.
         (_, Found::Cluster(marked)) => match facts.directory {
             // The data belong to another cluster, so a backup was restored after the import.
             Found::Cluster(other) if other != marked && !facts.is_replaced => Decision::Skip,
             Found::Cluster(_) | Found::Unreadable => resume(Decision::Resume),
-            // Never import marked files again. Example: member 1 loses its data directory a week
-            // after the import. etcd's files lack that week, so member 2 or 3 must send the data.
+            // Never import etcd's files a second time. Example: member 1 loses its data directory a
+            // week after the import. etcd's files lack that week's writes, so member 2 or 3 must
+            // send the data.
             Found::Nothing => resume(Decision::ResumeEmpty),
         },
         // Without a readable record, it is unknown whether etcd's files are stale.

@@ -38,7 +38,8 @@ pub trait EtcdDirectory: Send + 'static {
 pub(crate) struct OpenCopy {
     copy: EtcdCopy,
     directory: DataDir,
-    /// The size of the data. An error is reported only if this copy is chosen for the import.
+    /// The size of the data, or the error from measuring it. The error is reported only if this
+    /// member's data are chosen for the import.
     measured: Result<(Footprint, History), data_dir::Error>,
 }
 
@@ -68,8 +69,9 @@ impl OpenCopy {
             Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
             Err(error) => Err(error),
         };
-        // The copy counts as having data if its log is past term 1, so that etcd had a leader. In
-        // term 1 the database decides, because a restored directory also starts in that term.
+        // A log past term 1 shows that etcd had a leader, so the directory counts as having data. A
+        // new directory and a restored one are both in term 1, so check the database to tell them
+        // apart.
         let is_unused =
             |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
         copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
@@ -98,7 +100,8 @@ impl EtcdDirectory for OpenCopy {
             warn!(
                 bytes_with_history = footprint.history.bytes,
                 quota_bytes = config.quota_bytes,
-                "old versions are not imported: they would leave too little room for writes"
+                "old versions are not imported: etcd's key history would leave too little room \
+                 for writes"
             );
         }
         if etcd.v2_keys() > 0 {
@@ -110,8 +113,8 @@ impl EtcdDirectory for OpenCopy {
 
 /// Imports etcd's data as the first snapshot. `now` is the time since 1970.
 ///
-/// Nothing is written until the whole store has been read. The caller writes the marker afterwards,
-/// so the next start repeats an import that is interrupted here.
+/// Nothing is written until the whole store has been read. The caller marks etcd's directory as
+/// imported only afterwards, so the next start repeats an import that is interrupted here.
 pub(in crate::start) fn install(
     fs: &impl FileSystem,
     config: &NodeConfig,
@@ -131,7 +134,11 @@ pub(in crate::start) fn install(
         machine = machine.bumped(now);
     }
     let store = machine.store();
-    info!(revision = store.revision(), keys = store.live_keys(), "etcd's data are read; saving");
+    info!(
+        revision = store.revision(),
+        keys = store.live_keys(),
+        "etcd's data are read; saving them as the first snapshot"
+    );
     record.outcome.store_checksum = Some(store_checksum(store));
     write_own(fs, config, &record)?;
     let disk = fs.open_disk(&config.data_dir)?;

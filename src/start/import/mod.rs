@@ -133,8 +133,8 @@ impl ImportFiles {
     }
 }
 
-/// Whether etcd's log ends at another entry than at the import. A missing log counts as unchanged.
-/// An unreadable log is an error, because it may have changed.
+/// Whether etcd has run since the import, judged by a change of its last log entry. A missing log
+/// counts as unchanged. An unreadable log is an error, because it may have changed.
 fn has_run_again(
     fs: &impl FileSystem,
     config: &NodeConfig,

@@ -1,6 +1,6 @@
-//! Answers surveys while the import waits. Example: members 1 and 2 lose their volumes in the
-//! migration, and only member 3 has etcd's data. Without its answer, they would form an empty
-//! cluster.
+//! Tells empty peers that data exist, while this member still waits to import etcd's data. Example:
+//! members 1 and 2 lose their volumes in the migration, and only member 3 has etcd's data. Without
+//! member 3's answer, they would form an empty cluster.
 //!
 //! The answer is the report of a member with an older history, so the rules of ADR 28 apply: the
 //! caller waits to be rebuilt, or stops if clients have written to it. An empty member whose flags
@@ -14,11 +14,11 @@ use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
 
 use super::copy::{EtcdCopy, has_met, id_of};
 
-/// Answers surveys for a member that has etcd's data and waits for the import.
+/// Answers the peers' status requests (surveys) while this member waits to import etcd's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Responder {
     pub copy: EtcdCopy,
-    /// A random number for this process.
+    /// A random number that identifies this process in its reports.
     pub process: u64,
 }
 
@@ -37,14 +37,15 @@ impl Responder {
         Some(Report { family: caller.family, ..self.report(id, address) })
     }
 
-    /// The request for another member's report. None if etcd has removed this member.
+    /// Builds the request that asks another member to report its state. `None` if etcd has removed
+    /// this member.
     pub fn inquiry(&self) -> Option<Report> {
         self.copy.own().map(|own| Report::inquiry(id_of(own), own.address().to_owned()))
     }
 
-    /// Builds the survey request that informs the peer at `address` that it has lost etcd's data.
-    /// Returns `None` if the peer never had data, or if `peer_report` shows that the local member
-    /// has run in the peer's cluster.
+    /// Builds the survey request that tells the empty peer at `address` that its etcd cluster had
+    /// data. Returns `None` if the peer never had data, or if `peer_report` shows that the local
+    /// member has run in the peer's cluster.
     pub fn call(&self, address: &HostPort, peer_report: &Report) -> Option<Report> {
         let own = self.copy.own()?;
         let other = self.copy.members.iter().find(|member| member.address() == address.as_str())?;
@@ -79,7 +80,7 @@ mod tests {
     use crate::etcd::data_dir::{Member, Offer, Position};
 
     #[test]
-    fn only_a_member_of_etcd_that_began_empty_gets_an_answer() {
+    fn waiting_importer_answers_only_former_etcd_peers_that_started_empty() {
         let [own, other] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let last = Position::default();
         let offer = Offer { cluster_id: 7, member_id: 9, last, is_candidate: true };

@@ -23,10 +23,11 @@ pub(crate) const RETIRED: &str = "member.imported";
 /// The subdirectory of `--wal-dir` to which etcd's log is moved. `--wal-dir` itself is often a
 /// mount point, which cannot be renamed.
 const RETIRED_LOG: &str = "imported";
-/// The name of the note file in `member/`. etcd needs a directory of this name for its database, so
-/// the file keeps etcd from starting.
+/// The name of the explanatory text file that raft-node leaves in etcd's `member/`. etcd needs a
+/// directory of this name for its database, so the file keeps etcd from starting.
 pub(crate) const NOTE: &str = "snap";
-/// An empty file beside the note. See [`began_empty`].
+/// The name of an empty file in etcd's `member/` that marks a cluster that began without data. See
+/// [`began_empty`].
 const BEGAN_EMPTY: &str = "began-empty";
 const NOTE_TEXT: &str = "\
 raft-node has served this directory, and the cluster has changed. This file is here so that etcd,
@@ -37,8 +38,8 @@ The present data are in ../raft-node. For a backup, use `etcdctl snapshot save`.
 etcd, use `raft-node etcd --revert`. See docs/from-etcd.md.
 ";
 
-/// A checksum of the store's revisions, auth switch and lease count. It detects client writes that
-/// etcd's files lack.
+/// A checksum of the store's revisions, its lease count, and whether authentication is on. A change
+/// since the import shows that clients have made writes that etcd's files lack.
 pub(crate) fn store_checksum(store: &Store) -> u32 {
     let auth = store.auth();
     let numbers = [
@@ -92,9 +93,9 @@ pub struct EtcdFiles<F> {
 }
 
 impl<F: FileSystem> EtcdFiles<F> {
-    /// Finds the etcd files to move away. Returns `None` if nothing is left to do. Under the
-    /// launcher, the note file is needed even without an import, so that etcd cannot form an empty
-    /// cluster here.
+    /// Finds the etcd files to move away. Returns `None` if nothing is left to do. Under `raft-node
+    /// etcd` there is work even without an import: a file must be written that keeps etcd from
+    /// forming an empty cluster here.
     fn find(fs: &F, config: &NodeConfig, is_launched: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| fs.is_dir(directory))?;
         let files = Self::of(fs, config, directory);
@@ -131,16 +132,16 @@ impl<F: FileSystem> EtcdFiles<F> {
     ) -> Option<Self> {
         let files = Self::find(fs, config, identity.is_launched)?;
         let began_empty = identity.imported.is_none() && cluster_id == identity.plain_cluster_id;
-        // If the note file exists, the files were already stale, so skip the comparison with the
-        // import.
+        // A note file in place of etcd's database shows that an earlier run found the files stale.
+        // There is then no need to compare the store with the imported state.
         let imported =
             identity.imported.clone().filter(|_| note_in(fs, &files.directory).is_none());
         Some(Self { began_empty, imported, ..files })
     }
 
-    /// Whether etcd's files no longer match `store` and `members`. An import without a recorded
-    /// checksum always counts as stale. In a cluster that began empty, the directory is stale from
-    /// the first write on: until then, etcd would form an equivalent cluster.
+    /// Whether etcd's files no longer match `store` and `members`. They always count as stale if
+    /// the import recorded no checksum. If the cluster began empty, etcd's directory becomes stale
+    /// at the first write. Before that write, starting etcd would lose nothing.
     pub fn are_stale(&self, store: &Store, members: &Configuration) -> bool {
         mutate!(EmptyEtcdAllowed if self.imported.is_none() => return false);
         match &self.imported {
@@ -152,16 +153,17 @@ impl<F: FileSystem> EtcdFiles<F> {
         }
     }
 
-    /// Moves the files away. A failure is logged, and the next start tries again.
+    /// Moves etcd's stale files away. A failure is logged, and the next start tries again.
     pub fn retire(self) {
         let member = self.directory.join(MEMBER);
         let has_files = self.database.is_some();
         match self.replace_by_note() {
             Ok(()) if !has_files => {
-                info!(note = %member.display(), "wrote a note file, so etcd can no longer start \
-                                                 here");
+                info!(note = %member.display(), "wrote a note file in place of etcd's database \
+                    directory, so etcd can no longer start here");
             }
-            Ok(()) => info!(directory = %member.display(), "etcd's files are stale, and retired"),
+            Ok(()) => info!(directory = %member.display(), "etcd's files are stale, and retired: \
+                they were moved aside"),
             Err(error) => warn!(
                 directory = %member.display(),
                 %error,
@@ -177,7 +179,8 @@ impl<F: FileSystem> EtcdFiles<F> {
             return Err(io::Error::other("etcd's files have changed since this member started"));
         }
         if note_in(fs, directory).is_none() {
-            // Prepare the replacement first: while `member` is missing, etcd would start empty.
+            // Build the new `member/` directory under a temporary name first. This shortens the
+            // time without a `member/`, in which etcd would start empty.
             let prepared = directory.join("member.tmp");
             fs.create_dir_all(&prepared)?;
             fs.replace(&prepared.join(NOTE), 0o666, NOTE_TEXT.as_bytes())?;
@@ -278,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn separate_wal_is_moved_away_even_if_the_database_already_was() {
+    fn separate_wal_is_moved_away_even_when_the_database_was_moved_earlier() {
         let root = tempfile::tempdir().unwrap();
         let wal = root.path().join("wal");
         put_database(root.path(), "imported");

@@ -23,18 +23,19 @@ use crate::start::import::Responder;
 use crate::start::round::{Answer, Candidate, Listing, Question, Token};
 use crate::transport::{CallTimeouts, Callee, PeerClient};
 
-/// The timeout of a question. It is short, because a member answers without consulting a quorum.
+/// The timeout of a starting member's query to a peer. It is short, because a member answers
+/// without consulting a quorum.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT };
 
-/// The timeout for further answers once a cluster that lists the candidate has answered. It is
-/// short so that a dead address does not delay a rebuild. It is not zero, because the first member
-/// to answer may be partitioned from its leader.
+/// How long a joining node waits for the remaining answers, once one peer has listed it as a
+/// member. The wait is short so that a dead address does not delay a rebuild. It is not zero,
+/// because the first member to answer may be partitioned from its leader.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
-const NO_PEER_PORT: &str = "its member waits to restore a backup or to import etcd's data, or it \
-                            is no peer port of raft-node. Use peer addresses to join, not client \
-                            addresses";
+const NO_PEER_PORT: &str = "the member at that address waits to restore a backup or to import \
+    etcd's data, or it is no peer port of raft-node. Use peer addresses to join, not client \
+    addresses";
 
 pub(super) struct Asker<'a> {
     pub(super) config: &'a NodeConfig,
@@ -90,8 +91,8 @@ impl Asker<'_> {
     }
 
     async fn pod(&self, address: &HostPort) -> Result<Answer, Status> {
-        // Use the pod's ordinal as the caller's id, because a peer certificate that names member
-        // ids names the ordinals.
+        // The pod has no member id yet, so it identifies itself by its ordinal. If the peer
+        // certificate lists member ids, those ids are the pods' ordinals.
         let ordinal = self.config.pod.as_ref().and_then(|pod| NodeId::new(pod.address.ordinal));
         let id = ordinal.unwrap_or(self.config.node_id.into());
         let inquiry = Report::inquiry(id, self.config.peer_advertise.to_string());
@@ -131,8 +132,8 @@ impl Asker<'_> {
             let others = others.filter(|other| *other != candidate.address);
             let ask = async |other: HostPort| self.list(&other).await;
             let mut lists: FuturesUnordered<_> = others.map(ask).collect();
-            // Count a peer's token only if it lists most of the same members: the address of a dead
-            // member may belong to another cluster by now.
+            // Count a peer's cluster token only if the peer lists a majority of `members`. The
+            // address of a dead member may belong to another cluster by now.
             let is_peer = |(peer_members, _): &(BTreeMap<String, String>, _)| {
                 let shared = peer_members.iter().filter(|(at, id)| members.get(*at) == Some(*id));
                 2 * shared.count() > members.len()
@@ -171,7 +172,8 @@ impl Asker<'_> {
     /// Fetches the member list from an etcd at `address`, with etcd's own peer request `GET
     /// /members`.
     async fn etcd_members(&self, address: &HostPort) -> Option<Vec<u8>> {
-        // First check that the peer is not raft-node, which would log that request as an error.
+        // Skip the peer if it runs raft-node, because raft-node would log `GET /members` as an
+        // error.
         let asked = self.client.call_peer(Callee::Address(address), TIMEOUTS, import::ask);
         if let Ok(answer) = timeout(TIMEOUT, asked).await
             && answer.err().is_none_or(|status| status.code() == Code::NotFound)

@@ -37,7 +37,7 @@ pub(super) struct EarlyPort {
 
 struct Surveys {
     shown: Shown,
-    /// The latest report from each address.
+    /// The latest survey report from each peer that has called, by the peer's address.
     callers: BTreeMap<String, Report>,
 }
 
@@ -88,7 +88,8 @@ impl EarlyPort {
         Ok(Self { surveys, end: Some(end), thread: Some(thread) })
     }
 
-    /// Replaces what the port serves. Returns false if the port must be reopened with other routes.
+    /// Changes the response that the peer port gives. Returns false if `shown` needs other gRPC
+    /// services, in which case the caller must reopen the port.
     pub(super) fn update(&self, shown: &Shown) -> bool {
         let before = std::mem::replace(&mut self.surveys.locked().shown, shown.clone());
         std::mem::discriminant(&before) == std::mem::discriminant(shown)
@@ -120,7 +121,8 @@ fn routes(
 }
 
 impl Drop for EarlyPort {
-    /// Waits until the port is free for the member.
+    /// Stops the temporary server and waits for its thread, so that the Raft node can take over the
+    /// peer port.
     fn drop(&mut self) {
         drop(self.end.take());
         drop(self.thread.take().map(JoinHandle::join));

@@ -1,4 +1,4 @@
-//! Sends a request to join, and reads a refusal.
+//! Sends a join request to a member, and decodes the reason if the member refuses.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::transport::{CallTimeouts, Callee, PeerClient};
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a join request. It is long, because the response needs a leader and a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shorter timeout for a member that was accepted before, and can start without a response.
+/// The timeout of a repeated join request. It is short, because a member that was already accepted
+/// can start without a response.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TOO_OLD: &str = "its release knows no replicas. Upgrade that member, or name a member of \

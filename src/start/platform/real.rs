@@ -30,9 +30,9 @@ use super::ask::Asker;
 use super::early_port::EarlyPort;
 use super::{Platform, join_call};
 
-/// A wait is logged only once it has lasted longer than this.
+/// The start logs why it is waiting only after it has waited this long.
 const WAIT_NOTICE: Duration = Duration::from_secs(1);
-/// How often a longer wait is logged again.
+/// How often the log repeats why the start is still waiting.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the start is waiting for, as a text that follows the words "this member" in the advice to
@@ -58,7 +58,7 @@ pub(crate) struct RealPlatform<'a> {
     pub(crate) peer_listeners: Vec<TcpListener>,
     port: Option<EarlyPort>,
     began: Instant,
-    /// The waits that were logged since `logged_since`.
+    /// The reasons for waiting that were logged since `logged_since`.
     logged: BTreeSet<String>,
     logged_since: Instant,
 }

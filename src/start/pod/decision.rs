@@ -45,7 +45,8 @@ pub enum Volume {
     Removed {
         /// The member.
         id: NodeId,
-        /// Whether the member has served in the current pod, which may be about to be deleted.
+        /// Whether the removed member served in this same pod. If so, the pod may be about to be
+        /// deleted.
         is_same_pod: bool,
     },
 }
@@ -71,8 +72,8 @@ impl Volume {
             (None, None, None) => Self::Empty,
             (_, None, None) => Self::Unused(owner),
             (_, None | Some(FenceReason::Emptied), _) => Self::Rebuilding(owner),
-            // Treat a directory with any other fence as data, so that the next phase handles the
-            // fence.
+            // A directory that is fenced for any other reason counts as having data. The next
+            // startup phase then handles the fence.
             _ => Self::Data(owner),
         })
     }
@@ -113,7 +114,8 @@ pub struct Roster {
 }
 
 impl Answer {
-    /// The answer in a member's `report`. `ordinal_of` recognises the addresses of the set's pods.
+    /// Classifies a pod by its survey `report`. `ordinal_of` maps an address to a pod ordinal of
+    /// this `StatefulSet`.
     pub fn of(report: &Report, ordinal_of: impl Fn(&str) -> Option<u64>) -> Self {
         if !report.has_history() {
             return Self::Empty;
@@ -168,12 +170,12 @@ pub enum Decision {
 /// What a pod waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// The pod's own deletion. `raft-node shrink`, which only chart 0.3.0 runs, removes a member
-    /// before its pod is deleted.
+    /// The pod waits to be deleted. `raft-node shrink`, which only chart 0.3.0 runs, removes a
+    /// member before its pod is deleted.
     Deletion,
-    /// A leader among these pods, which have data.
+    /// The pod waits until these pods, which have data, elect a leader.
     Leader(Vec<u64>),
-    /// An answer of these pods, which may have data.
+    /// The pod waits for answers from these pods, because they may have data.
     Answers(Vec<u64>),
     /// A cluster that other pods form.
     Cluster,
@@ -197,7 +199,7 @@ pub fn decide(facts: PodFacts) -> Decision {
     let may_join = facts.is_awaited || facts.formation == Formation::Never;
     mutate!(UnknownPodJoins => let may_join = true);
     match (volume, roster) {
-        // A pod with data keeps its member, whatever the other pods answer.
+        // A pod with data keeps its member id, whatever the other pods answer.
         (Volume::Data(owner), _) => Decision::Resume(owner),
         // A pod whose member was just removed waits to be deleted. Example: `raft-node shrink` (run
         // only by chart 0.3.0) removes member 3, and its container restarts before pod 3 is
@@ -213,8 +215,8 @@ pub fn decide(facts: PodFacts) -> Decision {
         (Volume::Removed { id, .. }, _) if listed == Some(id) => Decision::Wait(Wait::Cluster),
         // The cluster still lists the member, so its rebuild continues.
         (Volume::Rebuilding(owner), _) if is_listed(owner) => Decision::Resume(owner),
-        // Reuse an unused directory, except that of a sole initial member. Example: pod 1's
-        // directory has member 1 as the only voter, so it would elect itself while pods 2 and 3
+        // Reuse a directory that was opened but has no data, unless it was set up for a
+        // single-member cluster. Such a member would elect itself while the other pods already
         // serve.
         (Volume::Unused(owner), _) if is_listed(owner) && owner.initial_members != 1 => {
             Decision::Resume(owner)
@@ -291,7 +293,7 @@ mod tests {
         VolumeOwner { id: id(raw), initial_members }
     }
 
-    /// A cluster with these ordinals and ids.
+    /// The answer of a serving cluster whose members are `pods`, as (ordinal, member id).
     fn serving(pods: &[(u64, u64)], last_removed: u64) -> Answer {
         let pods: BTreeMap<_, _> = pods.iter().map(|(pod, raw)| (*pod, id(*raw))).collect();
         let members = pods.values().copied().collect();
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_missing_from_the_settings_cannot_join_while_bootstrap_is_allowed() {
+    fn unlisted_pod_cannot_join_while_empty_pods_may_form_a_new_cluster() {
         use Formation::{All, Never};
         let (without, with) = (serving(&[(1, 1)], 0), serving(&[(1, 1), (2, 2)], 0));
         let removed = Volume::Removed { id: id(7), is_same_pod: false };

@@ -21,7 +21,8 @@ pub(crate) async fn resolve(host: &str) -> Vec<IpAddr> {
     found.into_iter().flatten().map(|address| address.ip()).collect()
 }
 
-/// The highest of the `ordinals` whose pod the Service `SET-last` selects.
+/// Looks up in DNS which pod should be the last of the `StatefulSet`. The Service `<set name>-last`
+/// points at that pod. Returns the highest of the `ordinals` that matches.
 pub(crate) async fn declared_last(pod: &Pod, mut ordinals: Vec<u64>) -> Option<u64> {
     let declared = resolve(&pod.address.service("last")).await;
     ordinals.sort_unstable();

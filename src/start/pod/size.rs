@@ -28,7 +28,7 @@ pub struct PodMember {
 /// The state that a member reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub struct PodState {
-    /// Whether it is a voter that serves.
+    /// Whether the member is a voter and serves clients.
     pub is_ready: bool,
     /// Whether the pod is being deleted, and keeps running only to preserve the quorum.
     pub is_deleted: bool,
@@ -39,8 +39,9 @@ pub struct PodState {
 /// The members to remove when the set is scaled down to end at ordinal `last`. They are removed in
 /// one change, so that no intermediate configuration needs a stopped pod for its quorum.
 pub fn surplus(last: u64, members: &[PodMember]) -> Vec<NodeId> {
-    // Trust `last` only if that pod has run for longer than the DNS caches a record. Example: pod 2
-    // restarts with pod 5's old IP address, so a stale record makes pod 2 seem to be the last.
+    // `last` comes from DNS, so trust it only if that pod's uptime exceeds the DNS cache lifetime.
+    // Example: pod 2 restarts with pod 5's old IP address, so a stale record makes pod 2 seem to be
+    // the last.
     let stays = |state: PodState| state.is_ready && state.uptime >= DNS_CACHE_MAX;
     let is_confirmed =
         |member: &PodMember| member.ordinal == last && member.state.is_some_and(stays);

@@ -34,7 +34,7 @@ const SECRETS_MAX: usize = 4;
 /// `export RAFT_NODE_ID=2 RAFT_PEERS=1=a:5001,2=b:5001`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChosenMember {
-    /// `None` if an import has given the member its id.
+    /// The member's id. `None` if the id comes from an import of etcd's data.
     pub id: Option<NonZeroU64>,
     /// The initial members. Empty if this member joined later.
     pub initial_members: Vec<Peer>,
@@ -130,7 +130,7 @@ pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
     }
     let why = format!("this volume has the data of Bitnami's chart in {shown}");
     if ChosenMember::path(config, pod).exists() {
-        warn!("{why}, which is not read");
+        warn!("{why}; this member ignores those data");
         return Ok(());
     }
     Err(refusal(format!(
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn derived_secret_matches_release_0_2_and_three_older_secrets_are_kept() {
+    fn peer_secret_file_holds_the_derived_secret_and_three_older_secrets() {
         // printf '%s\n' m.n.svc first | sha256sum
         let secret = "9b3380acacfe66964ab77de30be6f9025b03a46aa618cb3f60f249094b4f1ca5\n";
         assert_eq!(with_secret("", "m.n.svc", "first\n"), secret);

@@ -85,7 +85,7 @@ impl When {
             Self::CopyIsForeign => "If this copy is not the cluster's data",
             Self::IsClusterToJoin => "If that is the cluster to join",
             Self::ReporterIsUnrelated => "If that member belongs to another cluster",
-            Self::ImporterIsDown => "If that member is down",
+            Self::ImporterIsDown => "If the importing member is down",
             Self::HasMoved => "If this member has moved",
             Self::AddressIsWrong => "If an address is wrong",
             Self::AddressesHaveChanged => "If the members run at other addresses now",
@@ -103,8 +103,8 @@ impl When {
             Self::ToForceAnyway => "To continue without those voters anyway",
             Self::ToFinishRestore => "To finish the restore, and lose any writes after the backup",
             Self::ToAbandonRestore => "To abandon the restore",
-            Self::ToUndoRestore => "To undo the restore, and lose the writes since",
-            Self::ToRebuildHere => "To have that member rebuilt here",
+            Self::ToUndoRestore => "To undo the restore, and lose the writes made after it",
+            Self::ToRebuildHere => "To have that member rebuilt on this machine",
             Self::ToReplace => "To replace that member",
             Self::ToJoinNow => "The pod joins as a new member in two minutes. To make it join now",
             Self::ToJoinOtherCluster => "To join the other cluster",
@@ -115,7 +115,7 @@ impl When {
             Self::ToKeepOtherHistory => "To keep the other history",
             Self::ToKeepThisHistory => "To keep this directory's history",
             Self::ToKeepOldCluster => {
-                "To keep this directory's cluster, and lose the writes of the other"
+                "To keep this directory's cluster, and lose the writes of the other cluster"
             }
             Self::ToKeepOtherCopies => "To keep the other voters' data",
             Self::ToKeepThisCopy => "To keep this copy",

@@ -15,7 +15,8 @@ use super::import::marker_path;
 pub use conditions::When;
 pub use objects::{Correction, Party, Variable};
 
-/// The operator's options for resolving a stop or a wait. The first is the usual one.
+/// The operator's options when a member stops or cannot finish starting. The first option is the
+/// usual one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remedy {
     pub choices: Vec<Choice>,
@@ -47,9 +48,9 @@ pub enum Action {
     JoinNewMembers,
     /// Unset `RAFT_PEERS` and set this id. `None` means any id that was never used.
     TakeId(Option<NodeId>),
-    /// Add a member at this address with `etcdctl`.
+    /// Add a member with this node's peer address, using `etcdctl`.
     AddMember,
-    /// Give the member with this id the present address, with `etcdctl`.
+    /// Change the peer address of the member with this id to this node's address, using `etcdctl`.
     UpdateAddress(NodeId),
     /// Remove the members with these ids with `etcdctl`.
     RemoveMembers(Vec<u64>),
@@ -63,7 +64,7 @@ pub enum Action {
     /// Name the members' present addresses in `RAFT_PEER_OVERRIDES`.
     OverrideAddresses,
     Unset(Variable),
-    /// Set `RAFT_FORCE_NEW_CLUSTER` so that the member prints a code.
+    /// Set `RAFT_FORCE_NEW_CLUSTER` so that the member prints a confirmation code.
     RequestCode,
     /// Set `RAFT_FORCE_NEW_CLUSTER` to this confirmation code.
     Confirm(String),
@@ -83,7 +84,8 @@ pub enum Action {
     /// Roll the member at this address back to etcd's format, and start it as raft-node again.
     Revert(String),
     RevertAll,
-    /// Follow the procedure that imports etcd's retired files.
+    /// Follow the procedure that imports etcd's stale files, which were moved away after an earlier
+    /// import.
     ImportStaleFiles,
     /// Restore etcd's database file like a backup.
     RestoreDatabase,

@@ -1,4 +1,5 @@
-//! What an action corrects, stops or unsets.
+//! The settings, processes and variables that an error message tells the operator to correct, stop
+//! or unset.
 
 /// A wrong setting or volume. `text` returns the instruction that corrects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +49,9 @@ impl Correction {
             Self::MissingVolume => "mount the member's volume",
             Self::CrossedVolumes => "mount each member's own volume",
             Self::Ownership => "give the directory to this user with `chown -R`",
-            Self::SameSnapshot => "put the same backup or volume snapshot here",
+            Self::SameSnapshot => {
+                "put the same backup or volume snapshot here as on the other members"
+            }
             Self::EtcdDataDir => "name etcd's data directory in RAFT_ETCD_DATA_DIR",
             Self::BothDataDirs => {
                 "name etcd's directory in RAFT_ETCD_DATA_DIR, and the imported data in \
@@ -79,7 +82,9 @@ impl Party {
             Self::Etcd => "stop etcd",
             Self::OtherVoters => "stop the other voters for good",
             Self::OtherCluster => "stop the members of the other cluster for good",
-            Self::Original => "stop the original for good or cut the copy off from the cluster",
+            Self::Original => {
+                "stop the original member for good, or cut the copy off from the cluster"
+            }
             Self::ReplacedMember => "stop it",
         }
     }

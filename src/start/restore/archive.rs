@@ -84,8 +84,8 @@ async fn replay(config: &NodeConfig, state: ArchivedState, path: &Path) -> Resul
     if restored.end.revision != revision {
         let found = restored.end.revision;
         return Err(configuration_error(format!(
-            "the revision at that index is {found}, not {revision}: correct the index or the \
-             revision"
+            "the revision at the requested log index is {found}, not {revision}: correct the \
+             index or the revision"
         )));
     }
     for warning in &restored.warnings {

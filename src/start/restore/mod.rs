@@ -72,7 +72,8 @@ impl Plan {
         }
     }
 
-    /// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
+    /// A hash that identifies the restored state. Without a revision bump, it equals the hash of
+    /// the backup file.
     pub(super) fn fingerprint(self) -> u64 {
         self.point.hash ^ self.point.revision.abs_diff(self.saved_revision).wrapping_mul(MIXER)
     }

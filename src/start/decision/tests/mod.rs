@@ -98,7 +98,7 @@ impl Case {
         }
     }
 
-    /// Runs the phases up to the first step that needs the driver.
+    /// Runs the startup phases, and returns the first step that the test does not simulate itself.
     fn run(&mut self, config: &NodeConfig, answers: &[Answer]) -> Step<Act> {
         if let Some(responder) = self.etcd.clone() {
             let step = self.next(answers, |case| import(config, &case.facts, &responder));
@@ -215,7 +215,7 @@ fn only_a_damaged_emptied_or_rolled_back_directory_is_rebuilt() {
 }
 
 #[test]
-fn join_skips_foreign_tokens_and_prefers_a_cluster_that_lists_the_member() {
+fn join_target_is_chosen_by_cluster_token_and_member_list() {
     let named = config(&format!("{JOINER} CLUSTER_TOKEN=blue"));
     let unnamed = config(JOINER);
     let own = Token::of(&named, &Identity::configured(&named)).unwrap();
@@ -302,7 +302,7 @@ fn automatic_id_comes_from_the_directory_the_cluster_or_the_name() {
 }
 
 #[test]
-fn join_with_shared_bootstrap_setting_requires_bootstrap_never() {
+fn join_is_refused_when_the_shared_bootstrap_policy_allows_a_new_cluster() {
     let cluster_id = config(JOINER).cluster_id_of(&[]);
     let tries_to_join = waits(not_joined(&["a:1: down", "b:1: down"]));
     for (variables, has_data, expected) in [
@@ -323,7 +323,7 @@ fn join_with_shared_bootstrap_setting_requires_bootstrap_never() {
 }
 
 #[test]
-fn misplaced_etcd_files_stop_a_first_start_that_would_ignore_them() {
+fn first_start_is_refused_when_it_would_ignore_misplaced_etcd_files() {
     let inside = Misplaced::DatabaseInOwn("/db".into());
     let near = Misplaced::DatabaseNearNamed("/db".into());
     for (more, misplaced, is_used, expected) in [
@@ -341,7 +341,7 @@ fn misplaced_etcd_files_stop_a_first_start_that_would_ignore_them() {
 }
 
 #[test]
-fn recorded_cluster_id_wins_only_with_an_automatic_id() {
+fn stored_cluster_id_overrides_the_settings_only_when_the_node_id_is_auto() {
     let explicit = config(INITIAL_MEMBER);
     let automatic = config(&launched());
     let found = storage::Identity { cluster_id: 7, node_id: id(1) };
@@ -431,7 +431,7 @@ fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
 }
 
 #[test]
-fn volume_is_foreign_only_if_all_members_are_pods_of_other_sets() {
+fn pod_refuses_a_volume_that_lists_only_members_of_another_statefulset() {
     let config = config(POD);
     let foreign = |recorded: &str| refuses(Cause::ForeignVolume(recorded.to_owned()));
     for (addresses, expected) in [
@@ -453,7 +453,7 @@ fn volume_is_foreign_only_if_all_members_are_pods_of_other_sets() {
     }
 }
 
-/// The copy of etcd's member `a`, whose log ends at index 20.
+/// A summary of the files of etcd member `a`, whose log ends at index 20.
 fn etcd_copy() -> EtcdCopy {
     let names = (1..).zip(["a", "b", "c"]);
     let members: Vec<_> =
@@ -470,13 +470,14 @@ fn etcd_copy() -> EtcdCopy {
     }
 }
 
-/// A start that has opened [`etcd_copy`], and has waited for a minute.
+/// A test case in which the member has read etcd's files ([`etcd_copy`]), and has waited a minute
+/// for its peers.
 fn with_copy() -> Case {
     let facts = StartFacts { waited: Duration::from_mins(1), ..StartFacts::default() };
     Case { facts, etcd: Some(Responder { copy: etcd_copy(), process: 1 }), ..Case::default() }
 }
 
-/// The import waits for offers from the etcd members with these `ids`.
+/// The expected decision: the import waits for the etcd members `ids` to describe their data.
 fn lacks_offers(ids: &[u64], failures: &[&str]) -> Decided {
     let mut missing = etcd_copy().voters;
     missing.retain(|voter| ids.contains(&voter.id));
@@ -484,7 +485,7 @@ fn lacks_offers(ids: &[u64], failures: &[&str]) -> Decided {
 }
 
 #[test]
-fn import_waits_for_all_voters_and_is_refused_after_a_partial_rollback() {
+fn import_proceeds_only_when_all_voters_have_compatible_etcd_data() {
     let at = |index| Position { term: 2, index };
     let offer = |member_id, index| {
         Answer::Offer(Offer { cluster_id: 7, member_id, last: at(index), is_candidate: true })
@@ -543,7 +544,7 @@ fn import_waits_for_all_voters_and_is_refused_after_a_partial_rollback() {
 }
 
 #[test]
-fn only_the_confirmed_member_imports_without_the_others() {
+fn member_imports_alone_only_with_its_own_confirmation_code() {
     let forced = |value: &str| config(&format!("{} FORCE_NEW_CLUSTER={value}", launched()));
     let Step::Refuse(Cause::UnconfirmedImport { code, .. }) =
         import(&forced("true"), &StartFacts::default(), &with_copy().etcd.unwrap()).step

@@ -41,7 +41,7 @@ fn starting() -> Report {
 }
 
 #[test]
-fn force_is_refused_only_if_the_cluster_has_a_quorum_or_was_already_forced() {
+fn forcing_a_new_cluster_is_refused_when_a_quorum_or_a_successor_exists() {
     let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=1@{:016x}", family()));
     let left = |left| {
         let force = Force { left, by: id(2), first: EntryId::default(), at_ms: 0 };
@@ -53,7 +53,8 @@ fn force_is_refused_only_if_the_cluster_has_a_quorum_or_was_already_forced() {
     let already_forced = open_act(OpenAct::RefuseForce(Cause::AlreadyForced("b:1".into())));
     for (own, caller, expected) in [
         (Ancestry::default(), successor.clone(), already_forced.clone()),
-        // A member of release 0.4.0 has joined a forced cluster, and reports no ancestry.
+        // The caller is in a forced cluster, but runs release 0.4.0, which does not report the
+        // cluster's predecessors.
         (Ancestry::default(), member(), already_forced),
         (Ancestry::default(), Report { origin_ms: 200, ..successor }, forces()),
         (Ancestry::default(), Report { cluster_id: family(), ..member() }, forces()),
@@ -84,10 +85,11 @@ fn initial_members_restore_once_enough_of_them_propose_one_revision() {
     let proposes = |revision| {
         cluster_act(ClusterAct::Propose(Plan { point: RestorePoint { hash: 1, revision }, ..plan }))
     };
-    let down = "it is down, or its own log says what it waits for";
-    let other_backup = "it has another backup or bump";
+    let down = "it is down, or still starting: see that member's log";
+    let other_backup = "it has another backup file or revision bump";
     let has_data = "it still has its data directory";
-    // Member 3 is down in every row. The argument says why member 2 disagrees, if it does.
+    // Member 3 is down in every row. `second` is the reason why member 2 has not agreed to the
+    // restore, if any.
     let waits_because = |second: Option<&str>| {
         let second = second.map(|why| format!("b:1: {why}"));
         let failures = second.into_iter().chain([format!("c:1: {down}")]).collect();
@@ -119,7 +121,7 @@ fn initial_members_restore_once_enough_of_them_propose_one_revision() {
 }
 
 #[test]
-fn empty_member_lifts_its_fence_only_if_the_reporter_also_waits_to_restore() {
+fn fenced_empty_member_is_unfenced_when_it_and_its_peer_both_wait_to_restore() {
     let reporter =
         Some(storage::Reporter { id: id(2), address: "b:1".into(), newer: Newer::There });
     let fence = Some(Fence { reason: FenceReason::Emptied, contacts: Vec::new(), reporter });
@@ -135,7 +137,7 @@ fn empty_member_lifts_its_fence_only_if_the_reporter_also_waits_to_restore() {
 }
 
 #[test]
-fn ignored_restore_stops_the_start_only_if_the_store_never_had_a_key() {
+fn start_with_raft_restore_is_refused_when_the_cluster_already_formed_empty() {
     for (more, revision, expected) in
         [(AUTO, 1, refuses(Cause::RestoreIgnored)), (AUTO, 2, warned(serves())), ("", 1, serves())]
     {
@@ -147,7 +149,7 @@ fn ignored_restore_stops_the_start_only_if_the_store_never_had_a_key() {
 }
 
 #[test]
-fn remedy_during_a_restore_names_the_missing_step_instead_of_a_restore() {
+fn error_advises_how_to_finish_the_restore_when_raft_restore_is_already_set() {
     let unaccepted = Cause::NotAccepted { is_lost: true, failures: Vec::new(), refused: None };
     for (variables, cause, step) in [
         (

@@ -13,7 +13,8 @@ pub(super) enum Act {
     Open(OpenAct),
 }
 
-/// The first step that needs the driver, and whether the start has logged a warning by then.
+/// The result of a test case: the first step that the test does not simulate itself, and whether a
+/// warning was logged before that step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Decided {
     pub(super) step: Step<Act>,
