@@ -82,8 +82,9 @@ pub fn restore_must_name_a_history_when_two_clusters_share_a_url() -> Outcome {
         production.start_at(0).await;
         production.write(10).await;
         let mut staging = restored_from(&production, staging).await;
-        // Give staging a short retention and a fast clock, so that neither its oldest objects nor
-        // its timestamps show that both clusters wrote at the same time.
+        // Hide the obvious signs that both clusters wrote at the same time. A short retention
+        // deletes the staging cluster's oldest objects, and a clock that is an hour ahead shifts
+        // its timestamps.
         staging.settings.retention = Duration::from_secs(30);
         (0..3).for_each(|id| staging.set_clock(id, 3600));
         let copied = production.head().revision;
@@ -130,8 +131,8 @@ pub fn restore_selects_the_successor_of_a_stopped_cluster_by_default() -> Outcom
     })
 }
 
-/// The leader's clock is wrong for a short time: a 12 s offset lasts less than 12 s. A
-/// longer-lasting offset is not tested, because a restore could not detect it: timestamps would
+/// The leader's clock is wrong for less time than the size of its error, for example 12 s off for
+/// under 12 s. Longer errors are not tested, because a restore cannot detect them: timestamps would
 /// increase normally around some target times.
 pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
     simulate(24, async |mut world| {
@@ -143,7 +144,8 @@ pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
         let (wrong, wrong_from_ms) = (world.rng.below(2) as usize, world.now_ms());
         world.set_clock(wrong, error_s);
         if world.rng.below(2) == 0 {
-            // Hide the base snapshot for a moment, so that the next leader writes a new one.
+            // Remove the archive's base snapshot from the bucket for a moment, so that the next
+            // leader writes a new one.
             let base = world.server.paths(".base").pop().expect("a base snapshot");
             let kept = world.server.objects.borrow_mut().remove_entry(&base);
             world.put("before the base");

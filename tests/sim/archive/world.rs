@@ -1,4 +1,4 @@
-//! Three simulated members that run the production feed, uploader and state machine. The test
+//! Three simulated members that run the production state machine and archive upload code. The test
 //! commits log entries directly, and records the state after each entry to check restores against.
 
 use std::cell::Cell;

@@ -14,8 +14,8 @@ use raft_node::proto::mvccpb;
 
 use super::ledger::{Begun, Expected, Ledger, value};
 
-/// A planned request, with times in milliseconds. The store orders requests by `effect`. An
-/// `effect` earlier than `called` simulates a faulty store.
+/// A planned request, with times in milliseconds. `effect` is the time at which the store executes
+/// the request. An `effect` earlier than `called` simulates a faulty store.
 #[derive(Clone, Debug)]
 struct Plan {
     is_write: bool,
@@ -45,8 +45,8 @@ enum Pending {
     Read(Expected),
 }
 
-/// Runs `plans`. Returns the ledger's count of stale responses, the revision checker's verdict, and
-/// the register checker's verdict.
+/// Runs `plans`. Returns the number of stale responses that `raft-drill probe` would count, the
+/// revision checker's verdict, and the register checker's verdict.
 fn verdicts(plans: &[Plan]) -> (u64, Verdict, Verdict) {
     let place = |at: usize| (plans[at].effect, at);
     let before = |at: usize| {

@@ -178,8 +178,8 @@ impl Rules {
         (1..=self.members).map(id)
     }
 
-    /// The sets of members that may vote for the server at index `at` in a one-step election, as
-    /// bit masks.
+    /// Every set of members that may vote for the server at index `at`, each as a bit mask. Used
+    /// when a whole election is modelled as one step.
     pub fn helpers(&self, at: usize) -> impl Iterator<Item = u8> {
         let fits = move |set: &u8| *set & 1 << at == 0 && self.helpers.contains(&set.count_ones());
         (0..1 << self.members).filter(fits)

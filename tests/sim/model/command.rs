@@ -64,7 +64,7 @@ pub enum Command {
 pub fn from_arguments() -> Option<Command> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let [first, second, ..] = words.as_slice() else { return None };
-    // `model` alone is a filter for the tests.
+    // Without one of these subcommands, `model` is a test name filter for the test harness.
     let is_command = first == "model" && ["check", "mutants", "list"].contains(&second.as_str());
     is_command.then(|| Command::parse_from(&words))
 }

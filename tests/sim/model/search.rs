@@ -100,7 +100,7 @@ struct Search<'a> {
     violation: Mutex<Option<Counterexample>>,
 }
 
-/// One thread's results from expanding a level.
+/// One thread's results from expanding one level of the breadth-first search.
 #[derive(Default)]
 struct Share {
     frontier: Vec<FrontierState>,

@@ -37,8 +37,8 @@ pub struct Server {
     pub down: bool,
     /// The term in which the member rejoined after losing its disk.
     pub rejoined_in: Option<Term>,
-    /// Whether a message from the leader has arrived since the last tick, restart or broken
-    /// connection to the leader.
+    /// Whether a message from the leader has arrived recently. A tick, a restart or a broken
+    /// connection to the leader resets this flag.
     pub hears: bool,
     /// Whether the connection to the leader broke, and no message from the leader has arrived
     /// since.

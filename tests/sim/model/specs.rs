@@ -19,19 +19,20 @@ pub struct Preset {
     pub name: &'static str,
     pub what: &'static str,
     pub rules: Rules,
-    /// The state limit in a full test run. It is large enough to reach all goals.
+    /// The maximum number of states that the search explores in a full test run. It is large enough
+    /// to reach all `goals`.
     pub states: usize,
     pub goals: &'static [Goal],
     pub marks: &'static [Mark],
 }
 
 impl Preset {
-    /// The number of goals and marks that the search must reach.
+    /// The number of goals and `mark!` coverage points that the search must reach.
     pub fn wanted(&self) -> usize {
         self.goals.len() + self.marks.len()
     }
 
-    /// The names of the goals and marks that `found` did not reach.
+    /// The names of the goals and `mark!` coverage points that the search `found` did not reach.
     pub fn missed(&self, found: &Found) -> Vec<String> {
         let goals = self.goals.iter().filter(|goal| !found.goals.has(**goal));
         let marks = self.marks.iter().filter(|mark| !found.marks.contains_key(*mark));
@@ -369,8 +370,8 @@ fn learner() -> Preset {
     }
 }
 
-/// Rules in which member 1 of three led term 1 and appended a change to `config`. Node 4 waits to
-/// join.
+/// Rules for a search that starts during a membership change. Member 1 of three led term 1, and
+/// appended the new configuration `config`. Node 4 waits to join.
 fn changing(config: Configuration) -> Rules {
     let id = EntryId { term: Term(1), index: Index(1) };
     Rules {

@@ -9,7 +9,8 @@ use raft_node::raft::{Body, Entry, Message, Payload, Role};
 
 use crate::model::server::{Input, Reaction, Server};
 
-/// Checks that the state which a message reveals is durable at its sender.
+/// Checks that a message is sent only after the term, vote or entries that it reports are on the
+/// sender's disk.
 pub fn of_a_message(durable: &Durable, message: &Message) -> Checked {
     revealed_is_durable(&durable.hard_state, durable.last(), message)
 }

@@ -124,8 +124,9 @@ impl SystemState {
         actions
     }
 
-    /// Whether server `at` accepts the data directory id of the sender of `packet`. In the model,
-    /// members do not record their peers' first directories, so only the configuration decides.
+    /// Whether server `at` accepts `packet`, given the sender's data directory id. The model
+    /// compares that id only with the configuration. Unlike real members, it does not remember the
+    /// first id seen from each peer.
     fn accepts_sender(&self, at: usize, packet: &Packet) -> bool {
         let named = &self.server(at).node.membership().directories;
         is_current(named, None, packet.message.from, Some(packet.directory))

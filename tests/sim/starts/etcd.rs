@@ -173,8 +173,9 @@ impl World {
         for other in quorum {
             let EtcdData { member_id, writes, .. } =
                 Arc::unwrap_or_clone(self.running_etcd(*other).expect("the host runs etcd"));
-            // Count the writes of a different history as lost. After disk losses, etcd can form a
-            // second history without noticing, which is not raft-node's fault.
+            // If this member had a diverged history, replication overwrites it, so excuse its
+            // writes as lost. etcd itself can diverge unnoticed after disk losses, which is not
+            // raft-node's fault.
             if writes.first() != data.writes.first() {
                 self.ledger.lost.extend(writes);
             }

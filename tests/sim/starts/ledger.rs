@@ -86,14 +86,14 @@ impl World {
     }
 
     /// Records that an accident destroys the host's data. Writes without another copy count as
-    /// lost, and the host forgets which lineages it has seen.
+    /// lost, and the host forgets which cluster histories it has seen.
     pub(super) fn forget_data(&mut self, at: usize) {
         self.ledger.lost.append(&mut self.held_only_by(at));
         self.hosts[at].heard.clear();
     }
 
-    /// Checks that a member that is about to delete its data does not hold the only copy of an
-    /// acknowledged write (invariant 3).
+    /// Checks that a member never deletes the only copy of an acknowledged write (invariant 3).
+    /// Called just before the member deletes its data.
     pub(super) fn check_erasure(&mut self, at: usize) {
         if self.ledger.is_enabled
             && let Some(write) = self.held_only_by(at).first()
@@ -179,8 +179,8 @@ impl World {
         }
     }
 
-    /// Checks that no message calls a host's data outdated while it has the only copy of an
-    /// acknowledged write. An operator may act on a message as soon as it appears.
+    /// Checks that no message calls a host's data outdated while the host has the only copy of an
+    /// acknowledged write. An operator who trusts such a message might discard those data at once.
     pub(super) fn check_notice(&mut self, at: usize, cause: &Cause) {
         if !matches!(cause, Cause::Reverted { is_outdated: true, .. }) || self.ledger.may_diverge {
             return;

@@ -43,8 +43,8 @@ impl World {
                 continue;
             }
             let target = self.process_mut(to);
-            // The caller's id is proven only if it listens at that member's address, because the
-            // real handshake sends a token there.
+            // The caller proves its id only if it listens at the address that the target has for
+            // that id. The real handshake checks this by sending a token to that address.
             let is_proven = target.table.peers.get(&own_id) == Some(&listens);
             let is_member = target.table.peers.contains_key(&own_id);
             let peer_directory = target.directories.own();
@@ -174,9 +174,9 @@ impl World {
         report: &Report,
     ) -> Report {
         let now = self.now;
-        // Record that `at` has seen existing data (invariant 2), unless the sender is of another
-        // cluster family and so looks unrelated. A restored cluster counts nevertheless if it
-        // responds at an address that `at` has called.
+        // Record that host `at` has seen existing data (invariant 2 in `ledger`). Skip a sender
+        // whose cluster has other initial settings, because it looks unrelated. Exception: a
+        // restored cluster always counts when it answers a request from `at`.
         let is_restored = report.family != Some(report.cluster_id);
         let families = report.family.zip(self.process(at).settings.lineage.family);
         let is_unrelated = (from == ReportSource::Called || !is_restored)
@@ -185,8 +185,8 @@ impl World {
             self.hear(at, sender);
         }
         let process = self.process_mut(at);
-        // Do not blame a superseded sender for fencing a serving voter (invariant 1). Such a sender
-        // only relays another member's report.
+        // Exempt a sender whose own history was superseded from the rule against fencing serving
+        // voters (invariant 1 in `ledger`). Such a sender only passes on another member's report.
         let stops_serving_voter = process.is_ready() && report.superseded_by.is_none();
         let local = process.local(report.probe.map_or(LATEST, |probe| probe.id.index), now);
         let finding = process.survey.on_report(&local, from, report);

@@ -46,9 +46,11 @@ pub fn other_cluster_reusing_a_removed_members_address_fences_nobody() -> Result
     })
 }
 
-/// Replaces host `old` with a new host that keeps the settings of its first start. The `other`
-/// cluster then reuses the address of `old`, and the new host loses its disk. If the cluster tokens
-/// differ, the new host is also partitioned from its own cluster for a while. Returns the new host.
+/// Replaces host `old` with a new host, wipes the new host's disk, and returns the new host.
+///
+/// The new host's settings still list the address of `old`, which the `other` cluster has reused by
+/// then. If the cluster tokens differ, the new host is also partitioned from its own cluster for a
+/// while.
 pub(super) fn empty_a_replacement(
     world: &mut World,
     [own, other]: [&mut Vec<usize>; 2],
@@ -62,8 +64,8 @@ pub(super) fn empty_a_replacement(
     own.push(new);
     world.settle(own)?;
     ensure(world.process(new).engine.raft().membership().was_removed(id), "nobody was replaced")?;
-    // Give the host at the reused address a high id. The replacement's id then stays free in the
-    // other cluster, which could therefore admit the replacement by mistake.
+    // Give the other cluster's new member a high id, so that the id of host `new` stays free in
+    // that cluster. Only then could that cluster admit `new` by mistake.
     let heir = world.join(other, Some(freed));
     world.hosts[heir].id = NodeId::new(100 + heir as u64).expect("positive");
     other.push(heir);
@@ -93,8 +95,8 @@ pub fn emptied_replacement_returns_to_its_own_cluster() -> Result<(), Failed> {
     })
 }
 
-/// An initial member of the new cluster has the id and address of a dead or removed member of the
-/// old cluster. It starts before its peers.
+/// A new cluster reuses the id and address of a dead or removed member of an old cluster. The new
+/// member at that address starts before its peers.
 pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut blue) = (World::formed(seed, 3)?, vec![0, 1]);
@@ -138,8 +140,8 @@ pub fn other_cluster_reusing_a_dead_members_address_fences_nobody() -> Result<()
     with_seeds(SEEDS, |seed| {
         let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
         let dead = world.grow(&mut blue)?;
-        // Replace blue's members 1 to 3, so that 4 is the only id in both clusters. Their member
-        // lists then contain no conflicting addresses.
+        // Replace members 1 to 3 of the `blue` cluster, so that 4 is the only id that the two
+        // clusters share. Their member lists then contain no conflicting addresses.
         for _ in 0..3 {
             world.grow(&mut blue)?;
         }
@@ -153,8 +155,8 @@ pub fn other_cluster_reusing_a_dead_members_address_fences_nobody() -> Result<()
     })
 }
 
-/// The last running member of the green cluster has no quorum. Its settings list its two dead peers
-/// at the addresses of blue members.
+/// The last running member of one cluster has no quorum. Its settings wrongly list its two dead
+/// peers at the addresses of another cluster's members.
 pub fn mistyped_addresses_that_reach_another_cluster_fence_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, green) = two_clusters(seed)?;
@@ -227,8 +229,8 @@ pub fn restored_minority_does_not_fence_the_original_cluster() -> Result<(), Fai
     })
 }
 
-/// The only initial member loses its disk after `RAFT_RESTORE` was unset, and forms an empty
-/// cluster. Only the members that joined later still have the data.
+/// The only initial member of a restored cluster loses its disk after `RAFT_RESTORE` was unset, and
+/// forms an empty cluster. Only the members that joined later still have the data.
 pub fn emptied_initial_member_of_a_restored_cluster_is_fenced() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::new(seed, 1), vec![0]);
@@ -316,8 +318,8 @@ pub fn forced_cluster_fences_the_other_members_of_the_old_cluster() -> Result<()
     })
 }
 
-/// All followers are rolled back. In a cluster of four, two of them must stay in the quorum while
-/// the first one is rebuilt.
+/// The volumes of all followers are rolled back. In a cluster of four, the quorum needs two
+/// followers, so they must keep taking part while the third is rebuilt.
 pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let members: Vec<usize> = (0..3 + seed as usize % 2).collect();
@@ -339,8 +341,8 @@ pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
     })
 }
 
-/// The leader dies before the rolled-back member has caught up. The third member was down, so it
-/// lacks the lost writes too.
+/// A follower loses writes in a volume rollback, and the leader dies before resending them. The
+/// third member was down during those writes, so it must not be elected.
 pub fn rolled_back_member_rejects_candidates_that_lack_its_lost_entries() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -419,8 +421,8 @@ pub fn recreated_empty_member_does_not_block_the_formation() -> Result<(), Faile
     })
 }
 
-/// The settings of the rebuilt initial member list only its own address and that of a removed
-/// member.
+/// An initial member restarts during its rebuild. Its settings list none of its current peers: only
+/// itself and a removed member.
 pub fn interrupted_rebuild_resumes_with_unknown_peers() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::formed(seed, 2)?, vec![0, 1]);

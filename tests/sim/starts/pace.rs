@@ -88,8 +88,9 @@ pub fn steady_cluster_surveys_rarely() -> Result<(), Failed> {
     })
 }
 
-/// Injects a partition, a rollback, a lost disk and a clone, each while surveys are slow. The
-/// partition is between the followers, so the leader learns of it only from their calls.
+/// Injects a partition, a rollback, a lost disk and a clone, each while members poll each other at
+/// the long survey interval. The partition separates the two followers, so the leader learns of it
+/// only from their survey requests.
 pub fn slow_survey_notices_every_fault() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, members) = (World::formed(seed, 3)?, [0, 1, 2]);

@@ -23,7 +23,8 @@ pub(super) struct Set {
     pub(super) world: World,
     /// The ordinal of the first pod.
     pub(super) first: u64,
-    /// The declared size, in tests whose members follow one.
+    /// The desired number of pods as published in DNS. `None` in tests whose members do not look it
+    /// up.
     pub(super) declaration: Option<Declaration>,
     /// The number of pods that the pods' settings list.
     pub(super) replicas: usize,
@@ -118,7 +119,8 @@ impl Set {
         self.settle()
     }
 
-    /// Waits until the voters are exactly the pods, and have acknowledged more writes.
+    /// Waits until each pod is a voter and there are no other members. Then waits for a few more
+    /// acknowledged writes.
     pub(super) fn settle(&mut self) -> Result<(), Failed> {
         let is_settled = |set: &Self, at: usize| {
             let ids = set.world.hosts[..set.replicas].iter().map(|host| host.id);

@@ -62,7 +62,8 @@ pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Fai
     Ok(())
 }
 
-/// Checks that two ready members never have conflicting histories if one surveys the other.
+/// Checks that no ready member has applied entries that conflict with those of a ready peer that it
+/// is in contact with.
 pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
     for at in world.ready() {
         let process = world.process(at);

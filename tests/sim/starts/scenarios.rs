@@ -39,8 +39,9 @@ pub(super) fn roles(world: &World) -> Result<[usize; 3], Failed> {
     Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// The initial member's settings list no peers, so it must wait until they dial it. It must serve
-/// no reads from its empty store meanwhile.
+/// A cluster grows from one member, which then loses its disk. That member's settings list no
+/// peers, so it must wait until the other members dial it. It must serve no reads from its empty
+/// store meanwhile.
 pub fn an_emptied_initial_member_is_rebuilt() -> Result<(), Failed> {
     with_seeds(3 * SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
@@ -149,8 +150,9 @@ pub fn emptied_majority_stays_fenced_after_meeting_the_member_with_data() -> Res
     })
 }
 
-/// The emptied members and the returning member each remember directory ids that the other side
-/// does not have. Only the emptied members may be fenced.
+/// All members lose their disks and form a new cluster. Then one gets its old volume back. Each
+/// side now sees unexpected data directory ids on the other, but only the emptied members may be
+/// fenced.
 pub fn emptied_cluster_is_fenced_when_an_old_volume_returns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -222,8 +224,8 @@ fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Fail
     Ok(keeper)
 }
 
-/// Surveys are off, as with a leader of an earlier release, so the Raft core must detect the
-/// conflict.
+/// Members exchange no survey reports here, as with a leader of an earlier release. So the Raft
+/// core alone must detect that the logs conflict.
 pub fn member_is_fenced_when_the_leader_contradicts_its_committed_log() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;

@@ -76,7 +76,8 @@ pub fn rolled_back_voters_recover_the_newest_log_from_a_learner() -> Result<(), 
     })
 }
 
-/// Guards against a false alarm: all members restart with intact disks, and nothing is rolled back.
+/// All members restart with intact disks. The learner must not mistake that for a rollback of the
+/// voters, and so must not campaign.
 pub fn learner_that_is_not_ahead_never_campaigns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
@@ -108,7 +109,8 @@ pub fn dead_learner_does_not_block_a_restart() -> Result<(), Failed> {
     })
 }
 
-/// The member joins as a voter for even seeds, and as a learner for odd seeds.
+/// A member joins after the other members' volume snapshots were taken, so it has the newest log
+/// when all are rolled back. It joins as a voter for even seeds, and as a learner for odd seeds.
 pub fn member_that_joined_between_snapshots_is_elected() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let (mut world, mut voters) = (World::formed(seed, 3)?, vec![0, 1, 2]);
@@ -136,7 +138,8 @@ pub fn rolled_back_voters_recover_committed_entries_from_a_replica() -> Result<(
     })
 }
 
-/// Voters would wait 3 s for an absent learner. A leader within 2.5 s shows that they did not wait.
+/// Restarting voters wait 3 s for an absent learner, but must not wait for a replica. So the test
+/// expects a leader within 2.5 s.
 pub fn restarting_voters_do_not_wait_for_an_absent_replica() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);

@@ -20,11 +20,12 @@ use super::machine::process::{LATEST, Process, TICK_MS};
 use super::store::SOUND;
 use super::world::World;
 
-/// How long two diverged clusters in contact may both serve. This exceeds the time that members
-/// wait to find out whether a forced member is only a clone.
+/// How long two diverged clusters may both keep serving after they reach each other. It exceeds the
+/// members' grace period, in which they check whether the other cluster was forced from a mere
+/// clone.
 const MEETING_TICKS: u64 = 8000 / TICK_MS;
-/// Two hosts have lost contact after this long without a survey. This exceeds the interval between
-/// two surveys of a voter.
+/// Two hosts count as out of contact if they have exchanged no survey report for this long. This
+/// exceeds the interval at which a voter is polled.
 const CONTACT_TICKS: u64 = 1000 / TICK_MS;
 /// An upper bound on how long a starting member listens and queries its peers before it acts.
 const ASKING_TICKS: u64 = 3000 / TICK_MS;
@@ -33,10 +34,10 @@ const ASKING_TICKS: u64 = 3000 / TICK_MS;
 pub struct Splits {
     /// The confirmation codes that have already forced a cluster.
     pub spent_codes: BTreeSet<String>,
-    /// When the operator began the latest force or restore.
+    /// When the operator began the latest restore or `RAFT_FORCE_NEW_CLUSTER` procedure.
     pub decided_at: u64,
-    /// Whether a numeric revision bump may have exceeded the clock-based revision of a later force
-    /// or restore.
+    /// Whether a restore with a numeric revision bump may have put the revision ahead of the clock.
+    /// A later recovery that derives its revision from the clock may then start lower.
     pub is_ahead_of_clock: bool,
     clusters: BTreeMap<u64, Cluster>,
     /// The contacts between diverged hosts. The key is the calling host and the called host.
@@ -54,7 +55,8 @@ struct Cluster {
 struct Forced {
     from: u64,
     by: NodeId,
-    /// The founding time, which distinguishes histories that have the same cluster id.
+    /// The time at which the original cluster was first formed. It distinguishes clusters that were
+    /// formed separately but have the same id.
     origin_ms: u64,
 }
 
@@ -223,9 +225,9 @@ impl World {
         {
             return do_both_report && caller.settings.cluster_id == target.settings.cluster_id;
         }
-        // If the clusters look unrelated, both need only log the contact. A restored cluster looks
-        // unrelated if it has other initial members and an unlisted address, because a backup does
-        // not name its cluster.
+        // Clusters that look unrelated may both keep serving, provided that both log the contact. A
+        // backup does not name its source cluster. So a restored cluster looks unrelated if it has
+        // other initial members and an address that the caller does not list.
         let look_unrelated =
             !is_listed && caller.settings.lineage.family != target.settings.lineage.family;
         do_both_report

@@ -23,7 +23,8 @@ enum Step {
     Inherit,
     Mistype,
     Wipe,
-    /// A member that has replaced another loses its disk, with its first-start settings still set.
+    /// A member that joined with `RAFT_REPLACES` loses its disk, and restarts with the same
+    /// settings.
     WipeReplacement,
     RollBackSome,
     RollBackAll,

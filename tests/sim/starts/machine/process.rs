@@ -55,7 +55,7 @@ pub struct Process {
     pub began: u64,
     pub has_had_leader: bool,
     pub role: Role,
-    /// The sender of the report that made the survey stop this process.
+    /// The peer whose survey report caused this process to stop, if any.
     pub reporter: Option<Reporter>,
     pub settings: Settings,
     /// The latest survey of each address.
@@ -65,11 +65,12 @@ pub struct Process {
     syncs: VecDeque<(u64, PersistSeq)>,
 }
 
-/// The sender of a report that stopped a process.
+/// The host whose survey report caused a process to stop.
 #[derive(Clone, Copy)]
 pub struct Reporter {
     pub host: usize,
-    /// Whether the stopped process was serving as a voter, and the report was not merely relayed.
+    /// Whether the report stopped a serving voter. False if the sender only passed on another
+    /// member's report.
     pub stops_serving_voter: bool,
 }
 
@@ -79,7 +80,8 @@ pub struct Surveyed {
     /// The number of surveys of this address so far.
     pub count: u64,
     pub occupant: Option<Occupant>,
-    /// The tick since which `occupant` has been stale.
+    /// The tick since which the recorded `occupant` has differed from the actual state at the
+    /// address.
     pub stale_since: Option<u64>,
 }
 
@@ -95,7 +97,7 @@ pub struct Occupant {
 pub struct Role {
     pub token: Option<Token>,
     pub config: Rc<NodeConfig>,
-    /// etcd's files on the volume. `None` once they are retired.
+    /// etcd's files on the volume. `None` once they have become stale and were moved away.
     pub etcd_files: Option<EtcdFiles<Volume>>,
     /// The id of the cluster that the member's settings would form from empty directories.
     pub plain: Option<u64>,
@@ -162,8 +164,8 @@ impl Process {
         self.commands.contains(&write)
     }
 
-    /// Asks the survey to what extent this member may take part in Raft, and passes that decision
-    /// to the engine.
+    /// Asks the survey (the check for conflicting histories) to what extent this member may take
+    /// part in Raft, and passes that decision to the engine.
     pub fn follow(&mut self, now: u64) {
         let local = self.local(LATEST, now);
         self.survey.check(&local);
@@ -204,7 +206,8 @@ impl Process {
             }
             Effect::Persist(batch) => {
                 self.persist(&batch);
-                // Group commit: a batch joins the sync that follows the one in progress.
+                // Model group commit: if a disk sync is in progress, the batch becomes durable with
+                // the next sync.
                 let due = self.syncs.front().map_or(now, |(due, _)| *due) + sync_ticks;
                 self.syncs.push_back((due, batch.seq));
             }

@@ -132,8 +132,9 @@ impl Operator {
             Restart => some.iter().for_each(|at| self.restart(*at)),
             Stop => some.iter().for_each(|at| self.world.kill(*at)),
             Idle => self.world.is_writing = false,
-            // Lose no disks while the initial member list is wrong. Empty members with another list
-            // would form a cluster that looks unrelated to the old one.
+            // Skip disk losses while the hosts have a mistaken list of initial members. Emptied
+            // members would form a new cluster from that list, and could not tell that it conflicts
+            // with the old cluster.
             LoseDisks | LoseMachine
                 if self.deployment == Deployment::Variables && !self.before_mistake.is_empty() => {}
             LoseDisks => some.iter().for_each(|at| self.lose_disk(*at)),
@@ -358,8 +359,8 @@ impl Operator {
 
     /// Moves all volume claims to another namespace by mistake, as a Velero restore can.
     fn move_claims(&mut self) {
-        // Skip single-member clusters: a sole voter may change its address, so that is not a
-        // mistake.
+        // Skip single-member clusters. A sole voter may change its address, so moving its volume
+        // would not be a mistake.
         if self.is_healthy() && self.hosts().len() > 1 && self.world.ready() == self.hosts() {
             for at in self.hosts() {
                 let env = self.world.hosts[at].env.clone();

@@ -123,8 +123,8 @@ impl Operator {
         world.put_back(at, before);
         world.hosts[at].heard.clear();
         world.ledger.lost.extend(&held - &world.held(at));
-        // Count the writes that the rollback brings back as preserved: the snapshot still holds
-        // them.
+        // The volume snapshot may hold writes that the host no longer had. Count those as
+        // preserved.
         world.ledger.kept.extend(&world.held(at) - &held);
         world.ledger.may_diverge = true;
         world.ledger.may_repeat_revisions = true;

@@ -101,8 +101,8 @@ impl Operator {
             Action::Stop(Party::OtherCluster) => {
                 !self.is_set_of_pods() && self.main_cluster().contains(&at)
             }
-            // These actions never apply: the simulated operator makes no other mistakes, and always
-            // keeps the history that is still serving.
+            // The simulated operator never takes these actions. They either correct mistakes that
+            // are not simulated, or give up the data of the cluster that still serves.
             Action::Correct(_) | Action::Stop(_) | Action::RevertAll | Action::ImportStaleFiles => {
                 false
             }

@@ -37,7 +37,7 @@ const SEEDS: u64 = 600;
 /// A run fails if the recovery needs more remedies than this.
 const REMEDIES_MAX: usize = 20;
 /// How long the operator waits for the cluster to recover before reading the logs. This exceeds
-/// every wait in the survey.
+/// every delay in the members' own detection of conflicting histories.
 const TIMEOUT_MS: u64 = 6000;
 /// A run fails if the logs offer no applicable remedy for more than this many rounds in a row.
 const IDLE_ROUNDS_MAX: usize = 3;
@@ -285,8 +285,8 @@ impl Operator {
                 idle_rounds = 0;
             } else {
                 idle_rounds += 1;
-                // Start the stopped hosts without waiting for a remedy. No error message would
-                // mention a host that the serving cluster does not list.
+                // Start the stopped hosts even though no error message advises it. The serving
+                // cluster may not list them, and then no message would ever mention them.
                 if self.world.leader().is_some() {
                     self.act(0, &Action::StartOthers)?;
                 }

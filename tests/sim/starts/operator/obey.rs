@@ -158,7 +158,8 @@ impl Operator {
                     hosts.into_iter().find(|other| self.world.hosts[*other].listens == *address);
                 let there = there.ok_or("no host has that address")?;
                 self.world.kill(there);
-                // If the command refuses, replace the member, as its error message advises.
+                // If `raft-node etcd --revert` fails, empty the member and let it join again, as
+                // the command's error message advises.
                 if !self.world.revert(there) {
                     self.act(there, &Action::MoveDataAway)?;
                     self.act(there, &Action::JoinOnly(Vec::new()))?;
@@ -249,7 +250,8 @@ impl Operator {
             host.env.deployment = self.deployment;
             host.env.takes_over = false;
         }
-        // Discard the volume snapshots, because they belong to the old release's claims.
+        // Discard the volume snapshots, because they belong to the volume claims of the old Helm
+        // release.
         self.snapshots.clear();
     }
 
