@@ -13,13 +13,14 @@ use tokio::time::{sleep, timeout};
 use crate::api::Tunnels;
 use crate::node::Handle;
 
-/// The maximum delay. It is short because it also delays health probes, whose usual timeout is one
-/// second.
+/// The longest time that client connections are held back at startup. It is short because health
+/// probes are held back too, and their usual timeout is one second.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Waits until a peer has accepted this member, unless the member serves data or has no peer.
+/// Waits until a peer has accepted this member, for at most `WAIT_MAX`. Returns at once if the
+/// member serves data or has no peer.
 pub(super) async fn wait(handle: Handle, tunnels: Arc<dyn Tunnels>) {
     let accepted = async {
         while handle.status().lacks_data && handle.members().len() > 1 && tunnels.peers().is_empty()

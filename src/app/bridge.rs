@@ -111,8 +111,8 @@ impl Inbox for DriverInbox {
         tokio::spawn(peer_calls::answer(self.events.clone(), questions, reply));
     }
 
-    /// Checks a peer's claim against its recorded directory id. Blocks on the disk only when that
-    /// member connects for the first time ever.
+    /// Checks the identity that a peer claims against the directory id recorded for that peer.
+    /// Blocks on the disk only when the peer connects for the first time ever.
     fn verify_claim(&self, claim: &Claim) -> ClaimCheck {
         let mut directories = self.directories.locked();
         match directories.verify(claim) {

@@ -46,8 +46,8 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// How long the early server waits before it accepts connections. Most phases end sooner, so
-    /// the queued connections usually reach the real node.
+    /// How long the temporary startup server waits before it accepts connections. Most startup
+    /// phases end sooner, so the queued connections usually reach the real node.
     fn delay(self) -> Duration {
         match self {
             Self::Identify | Self::FindCluster(_) => Duration::from_millis(750),
@@ -69,7 +69,8 @@ impl Phase {
     fn activity(self, config: &NodeConfig) -> &'static str {
         match self {
             Self::Identify if config.etcd_data_dir.is_some() => {
-                "imports etcd's data, or waits for the other members to report its id or their data"
+                "imports etcd's data, or waits for the other members to report this member's id \
+                 or the state of their data"
             }
             Self::Identify => "waits to learn its id from the other members",
             Self::FindCluster(_) => "looks for its cluster, or reads the backup to restore",

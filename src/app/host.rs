@@ -36,15 +36,15 @@ impl Host {
         }
     }
 
-    /// The memory limit for the old state and a received snapshot's state together. Above it, the
-    /// old state is freed before the snapshot is loaded. If that load fails the process must exit,
-    /// so an embedded member has no limit.
+    /// The memory that the current store and a received snapshot may use together. Above this
+    /// limit, the current store is freed before the snapshot is loaded, and a failed load then ends
+    /// the process. An embedded member must never end its process, so it has no limit.
     pub(crate) fn staging_limit(&self, quota_bytes: u64) -> Option<u64> {
         matches!(self, Self::Process).then_some(quota_bytes)
     }
 
-    /// Whether no existing cluster can know this member's address. If so, the member may form a new
-    /// cluster at once, without waiting to be contacted by an existing one.
+    /// Whether this member's address is certainly unknown to every existing cluster. If so, the
+    /// member may form a new cluster at once, without waiting to be contacted by an existing one.
     pub(crate) fn is_private(&self) -> bool {
         match self {
             Self::Process => testpoints::ENABLED && std::env::var_os(FORM_AT_ONCE).is_some(),

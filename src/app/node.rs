@@ -44,7 +44,8 @@ use crate::start::{Bootstrap, Identity, Opened, RealPlatform, Start};
 pub(super) const MESSAGES_MAX: usize = 1024;
 /// Maximum number of completions from worker threads queued for the driver.
 pub(super) const COMPLETIONS_MAX: usize = 1024;
-/// Maximum number of tunnels queued for the client port.
+/// Maximum number of tunnels (connections over which other members forward client requests) queued
+/// for the client port.
 pub(super) const TUNNELS_MAX: usize = 16;
 
 /// A running node.
@@ -175,7 +176,8 @@ impl Assembly<'_> {
         let (handle, links) = self.handle(replayed.machine, bootstrap);
         name_members(&handle.member_registry(), &attributes, id, replayed.restored.membership());
 
-        // The `archive` thread uploads the entries that the applier appends to the feed.
+        // The `archive` thread uploads the entries that the applier appends to the upload buffer
+        // (`Feed`).
         let source = archive::ArchivedMember {
             handle: handle.clone(),
             machine: Arc::clone(&links.machine),
@@ -210,7 +212,7 @@ impl Assembly<'_> {
         })?;
 
         // The `consensus` thread runs the driver and the peer port. The engine takes no part in
-        // Raft until the survey allows it.
+        // Raft until the survey (the check for conflicting histories) allows it.
         let settings = engine_config(config, identity, bootstrap, directory_id, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
         let engine =
@@ -252,7 +254,8 @@ impl Assembly<'_> {
         let consensus =
             Consensus::start(config, identity, peers, &handle, network, driver, security)?;
 
-        // The `clients` thread takes the client port over from the early server.
+        // Stop the temporary startup server, so that the `clients` thread can serve the client
+        // port.
         drop((early_server, memory_watch));
         let links = ClientLinks {
             peer_calls,

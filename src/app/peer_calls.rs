@@ -166,7 +166,8 @@ impl TransferCalls for CallsByTransport {
     }
 }
 
-/// Reads a member's conditions from the response metadata. Earlier releases do not send them.
+/// Reads a member's conditions (health facts such as free disk space) from the response metadata.
+/// Earlier releases do not send them.
 fn conditions(metadata: &MetadataMap) -> Option<Conditions> {
     serde_json::from_slice(&metadata.get_bin(CONDITIONS_KEY)?.to_bytes().ok()?).ok()
 }

@@ -20,7 +20,7 @@ use crate::storage;
 /// The instruction for the operator if a later release wrote the data.
 const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 
-/// The configuration on which the instructions depend.
+/// The member's settings that are needed to tell the operator how to fix an error.
 #[derive(Clone, Debug)]
 pub(crate) struct Remedies {
     config: Arc<NodeConfig>,
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_member_without_peers_is_advised_to_use_a_copy() {
+    fn error_advises_restoring_a_directory_copy_when_the_only_member_is_damaged() {
         let path = PathBuf::from("/data/wal-0000000001");
         let error = storage::Error::Corrupt { path, offset_bytes: 64, what: "rot".to_owned() };
         let text = remedies("2=node2:5001").on_start(&StartError::Storage(error));

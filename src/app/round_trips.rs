@@ -32,7 +32,7 @@ pub(crate) struct RoundTrips {
 
 #[derive(Clone, Copy, Default)]
 struct Seen {
-    /// The start of the current run of long round trips, and the shortest among them.
+    /// When the round trips began to exceed the threshold, and the shortest round trip since then.
     long_run: Option<(Instant, Duration)>,
     is_reported: bool,
 }

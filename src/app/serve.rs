@@ -59,7 +59,7 @@ use crate::app::tasks::{
 };
 use crate::start::{Identity, import};
 
-/// Maximum number of long lists queued for sorting or freeing.
+/// Maximum number of large responses queued for sorting or freeing.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
 
 /// The cap on the default number of client threads. With more threads, fewer responses share a
@@ -73,7 +73,8 @@ pub(super) struct Network {
     pub(super) survey: SurveyParts,
     /// Lets the client threads call peers. It is set once the transport has started.
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
-    /// Passes the tunnels of other members to the client port.
+    /// Passes the tunnels of other members to the client port. A tunnel carries the client requests
+    /// that a member forwards.
     pub(super) tunnels: mpsc::Sender<Tunnel>,
     /// The ids that this cluster had before each use of `RAFT_FORCE_NEW_CLUSTER`.
     pub(super) left: Vec<u64>,

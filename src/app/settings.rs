@@ -46,7 +46,7 @@ const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
 /// long enough to make split votes rare, and too short for clients to notice.
 const LOSS_DELAY: Duration = Duration::from_millis(20);
 
-/// All members whose addresses are known without the log, this node included.
+/// All members whose addresses are known without reading the Raft log, including this node.
 pub(super) fn members(
     config: &NodeConfig,
     identity: &Identity,
@@ -74,7 +74,7 @@ pub(super) fn members(
     members
 }
 
-/// The peer addresses of all members that are known without the log.
+/// The members' peer addresses, as far as they are known without reading the Raft log.
 fn addresses(
     config: &NodeConfig,
     identity: &Identity,

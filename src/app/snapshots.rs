@@ -20,8 +20,9 @@ use crate::raft::SnapshotMeta;
 use crate::storage::{Disk, SnapshotStore};
 use crate::transport::{SnapshotSink, SnapshotSource, Snapshots};
 
-/// The minimum pause between two pieces while the sender is throttled. It allows for each piece's
-/// load on the network and the consensus thread, which the throttle does not measure.
+/// The minimum pause between two pieces of a snapshot while the sender is throttled. It compensates
+/// for each piece's load on the network and the consensus thread, which the throttle does not
+/// measure.
 const SEND_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The sending and the receiving side of a member's snapshot transfers.
@@ -78,7 +79,8 @@ pub(super) struct OpenSnapshot {
 impl SnapshotSource for OpenSnapshot {
     async fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let sending = self.sending.take();
-        let mut sending = sending.ok_or_else(|| io::Error::other("an earlier read failed"))?;
+        let mut sending =
+            sending.ok_or_else(|| io::Error::other("an earlier snapshot read failed"))?;
         let began = Instant::now();
         let (piece, sending) = off_loop(move || {
             Ok((sending.next_piece(bytes_max).map_err(io::Error::other)?, sending))
@@ -102,7 +104,7 @@ pub(super) struct Sink<D: Disk> {
 
 impl<D: Disk> Sink<D> {
     fn file(&mut self) -> io::Result<Receiving<D>> {
-        self.file.take().ok_or_else(|| io::Error::other("an earlier write failed"))
+        self.file.take().ok_or_else(|| io::Error::other("an earlier snapshot write failed"))
     }
 }
 
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_snapshot_is_freed_off_the_event_loop() {
+    fn partial_snapshot_is_freed_on_a_blocking_thread() {
         let (disk, files, meta) = new_member();
         let before = disk.names();
         let runtime = Builder::new_current_thread().max_blocking_threads(1).build();

@@ -63,7 +63,7 @@ impl Node {
 
     /// Stops the node, and blocks until it has released its ports and its data directory, so that
     /// another node can start in this process. A graceful stop of the whole process does not wait
-    /// for the release.
+    /// for the ports and the directory.
     pub(super) fn end(self, shutdown: Shutdown) {
         let Self { handle, mut clients, consensus, workers, archive, host, .. } = self;
         drop(self.spare_listeners);
@@ -90,7 +90,8 @@ impl Node {
         if !clients.drain(deadline) {
             warn!("some clients were still waiting when the grace period ended");
         }
-        // Traces need the other members' entry times, so flush before the peer connections close.
+        // Flush the traces before the peer connections close, because the exporter asks the other
+        // members when they wrote and applied each entry.
         clients.flush_traces(deadline);
         if let (Some(archive), Shutdown::Graceful(_)) = (archive, shutdown) {
             archive.finish();
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn learner_is_not_a_successor() {
+    fn learner_does_not_count_as_a_possible_next_leader() {
         let member = |id, learner| Member {
             id: NodeId::new(id).expect("positive"),
             name: String::new(),

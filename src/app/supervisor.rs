@@ -109,7 +109,7 @@ impl Supervisor {
     pub(crate) fn end(self, shutdown: Shutdown) -> Result<(), String> {
         // The send fails only if the member has stopped already.
         let _ = self.shutdown.send(shutdown);
-        self.thread.join().map_err(|_| "its supervisor thread panicked")?;
+        self.thread.join().map_err(|_| "the member's supervisor thread panicked")?;
         self.failure.try_recv().map_or(Ok(()), Err)
     }
 }

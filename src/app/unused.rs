@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_raft_replaces_gets_a_warning() {
+    fn warning_is_logged_when_the_replaces_variable_has_no_effect() {
         let config = config_of(&[
             ("RAFT_JOIN", "node1:5001"),
             ("RAFT_NODE_ID", "4"),

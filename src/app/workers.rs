@@ -33,8 +33,8 @@ use super::remedies::Remedies;
 /// spend seconds freeing the files itself.
 pub(super) const REMOVED_MAX: u64 = 512;
 
-/// The queue of removed files may use the process's descriptor limit divided by this, since each
-/// queued file holds a descriptor.
+/// The queue of removed files may use 1/32 of the process's file descriptors. Each queued file
+/// holds one descriptor.
 const DESCRIPTOR_LIMIT_DIVISOR: u64 = 32;
 
 /// Opens the data directory, and starts the thread that frees its removed files. The thread ends

@@ -17,7 +17,7 @@ use tracing::warn;
 use crate::os::sync::MutexExt;
 use crate::transport::{CallTimeouts, Callee, PeerClient};
 
-/// The maximum time that the first logins wait for an unresponsive member.
+/// The maximum time that the first logins wait for the clock reading of an unresponsive member.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 const ASK_EVERY: Duration = Duration::from_mins(1);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn token_time_follows_the_fastest_clock_within_a_bound() {
+    async fn token_timestamp_follows_a_peer_clock_up_to_an_hour_ahead() {
         let minutes = Duration::from_mins;
         for (peer_min, lead_min) in [(0, 0), (10, 0), (16, 6), (1000, 60)] {
             let local_time = SystemTime::now();

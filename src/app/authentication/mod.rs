@@ -38,8 +38,8 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
 
-/// How often the renewals file is written within one token lifetime. A restart shortens a token's
-/// life by at most one write interval.
+/// How often the token renewals are saved to disk within one token lifetime. A restart shortens a
+/// token's life by at most one write interval.
 const SAVES_PER_TTL: u32 = 16;
 
 /// Checks the root password and the files for tokens and the audit log. They are needed only when
@@ -178,7 +178,7 @@ async fn keep_renewals(
     }
 }
 
-/// The tokens that `config` asks for.
+/// Creates the issuer of auth tokens, of the kind that `config` selects.
 fn configured_tokens(config: &NodeConfig) -> Result<Tokens, StartError> {
     let TokenKind::Jwt { sign_method, public_key, private_key, ttl } = &config.authentication.token
     else {

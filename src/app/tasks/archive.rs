@@ -26,13 +26,14 @@ use crate::start::StartError;
 use crate::storage::{self, Disk, RealDisk};
 use crate::telemetry::metrics::Metrics;
 
-/// The minimum size of the feed, which normally gets 1/32 of the memory limit.
+/// The minimum size of the buffer of entries that await archiving. The buffer normally gets 1/32 of
+/// the memory limit.
 const FEED_BYTES_MIN: u64 = 2 << 20;
 const FEED_BYTES_MAX: u64 = 64 << 20;
-/// The size of the largest store that a verification replays if no memory limit is known.
+/// If no memory limit is known, the archive's verification replays only stores up to this size.
 const REPLAY_BYTES_UNLIMITED: u64 = 256 << 20;
-/// While a base snapshot is spooled to disk, a quarter of the disk stays free for the log, up to
-/// this many bytes. Space for a local snapshot is reserved in addition.
+/// While a base snapshot is buffered on disk for its upload, a quarter of the disk stays free for
+/// the log, up to this many bytes. Space for a local snapshot is reserved in addition.
 const LOG_RESERVE_BYTES: u64 = 256 << 20;
 /// Maximum time for the last upload of a member that stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -247,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn url_like_relative_and_unmounted_archive_paths_are_flagged() {
+    fn likely_mistakes_in_an_archive_path_are_detected() {
         let device = |path: &Path| match path.to_str()? {
             "/" | "/mnt" => Some(1),
             "/data" => Some(2),

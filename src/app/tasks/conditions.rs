@@ -1,5 +1,5 @@
-//! Polls the values for the console that change without an event: the member's conditions, and the
-//! time at which the store reached each revision.
+//! Polls two things for the console, because no event announces their changes: the member's
+//! conditions (such as free disk space), and the time at which the store reached each revision.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

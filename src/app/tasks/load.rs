@@ -92,7 +92,7 @@ mod tests {
     use crate::telemetry::metrics::Constants;
 
     #[test]
-    fn sample_counts_only_calls_and_syncs_since_the_previous_sample() {
+    fn load_sample_counts_only_activity_since_the_previous_sample() {
         let metrics = Metrics::of(Constants::default(), api::rpc_names());
         let end = |method, code| {
             let place = api::rpc_names().position(|name| name.method == method);

@@ -14,8 +14,8 @@ use crate::os::timer::sleep_aligned;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Below this memory limit, the allocator uses the short purge delay. The pages freed during the
-/// default delay of four seconds could be too large a share of the limit.
+/// Below this memory limit, the allocator returns free pages to the system sooner. The pages freed
+/// during the default delay of four seconds could be too large a share of the limit.
 const SHORT_PURGE_BELOW_BYTES: u64 = 2 << 30;
 const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
 

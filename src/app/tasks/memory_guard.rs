@@ -34,19 +34,19 @@ const GRANTED_DIVISOR: u64 = 32;
 const GRANTED_BYTES_MIN: u64 = 8 << 20;
 
 /// The assumed maximum growth rate of memory use. The next check is scheduled before growth at this
-/// rate could reach the reserve.
+/// rate could reach the share of memory that must stay free.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 const PAUSE_MS_MIN: u64 = 5;
 const PAUSE_MS_MAX: u64 = 1000;
 
-/// If memory use grows by this much during a shortage, all connections get backpressure.
+/// If memory use grows by this much during a memory shortage, all connections get backpressure.
 const GROWTH_BYTES_MIN: u64 = 1 << 20;
 
-/// The pause between checks in a shortage that connections have not caused. Such a shortage may
-/// last for days.
+/// The pause between checks during a memory shortage that client connections have not caused. Such
+/// a shortage may last for days.
 const LASTING_SHORTAGE_PAUSE_MS: u64 = 25;
 
-/// How often a lasting shortage is logged.
+/// How often a lasting memory shortage is logged.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 fn usable_bytes(limit_bytes: u64) -> u64 {
@@ -156,8 +156,8 @@ impl Guard {
         if let Some(free_bytes) = usable_bytes.checked_sub(now_bytes) {
             return free_bytes / GROWTH_BYTES_PER_MS;
         }
-        // Apply backpressure while memory grows. Shedding alone is not enough, because buffered
-        // input that no request has consumed yet counts against no budget.
+        // Apply backpressure while memory grows. Closing connections alone is not enough, because
+        // no memory budget covers input that is buffered but not yet read by a request.
         if now_bytes - self.baseline_bytes >= GROWTH_BYTES_MIN {
             self.baseline_bytes = now_bytes;
             port.begin_backpressure();
@@ -169,7 +169,10 @@ impl Guard {
         // Log first: the calls below need the store's lock, which is held while a snapshot loads.
         self.log_shortage(usable_bytes + missing_bytes);
         if self.server.handle().free_held_history(true) {
-            warn!("memory is short: aborted a backup or long read that keeps compacted versions");
+            warn!(
+                "memory is short: aborted a backup or long read that kept compacted key versions \
+                 in memory"
+            );
         }
         let granted_bytes = (self.limit_bytes / GRANTED_DIVISOR).max(GRANTED_BYTES_MIN);
         let of_watches =

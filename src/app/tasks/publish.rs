@@ -13,8 +13,8 @@ use crate::node::{Handle, RequestError};
 use crate::raft::{Attributes, Change, ChangeError};
 use crate::telemetry::log_detail::detail;
 
-/// The initial backoff after a refusal. Refusals are normal, because only one membership change can
-/// be in progress.
+/// The initial backoff after the cluster has refused to publish this member's attributes. Refusals
+/// are normal, because only one membership change can be in progress.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
@@ -34,9 +34,9 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        // A replica always marks its attributes as a replica's, because a leader of release 0.2.0
-        // would otherwise drop the stored mark. This also restores a mark that was lost while the
-        // replica itself ran release 0.2.0.
+        // A replica always publishes its attributes with the replica flag, because a leader of
+        // release 0.2.0 would otherwise drop the stored flag. This also restores a flag that was
+        // lost while the replica itself ran release 0.2.0.
         let is_replica =
             handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };

@@ -15,8 +15,8 @@ use crate::node::space::Quota;
 use crate::node::{Handle, LoadHistory};
 use crate::raft::NodeId;
 
-/// The delay between a change and the requests for quotas. Changes come in bursts: at a start, and
-/// while a new member applies the log.
+/// How long to wait after a change of members or connections before asking the peers for their
+/// quotas. Such changes come in bursts: at a start, and while a new member applies the log.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);

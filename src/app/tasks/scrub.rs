@@ -40,8 +40,8 @@ const PRESENCE_INTERVAL: Duration = Duration::from_mins(1);
 /// A weak sender to the node, valid while it runs.
 type Requests = mpsc::WeakSender<Event<ReplyChannels>>;
 
-/// Starts the thread, unless the operator has turned this off. The thread ends when it notices that
-/// the node has ended.
+/// Starts the scrub thread, unless the operator has turned scrubbing off. The thread ends when it
+/// notices that the node has ended.
 pub(crate) fn start(
     config: &NodeConfig,
     handle: &Handle,
@@ -103,8 +103,9 @@ fn is_emptied_within(disk: &RealDisk, pause: Duration, requests: &Requests) -> b
     let began = Instant::now();
     loop {
         thread::sleep(pause.saturating_sub(began.elapsed()).min(PRESENCE_INTERVAL));
-        // Treat a missing identity file as an emptied directory, but only if the node still runs
-        // after the read. Once the node has stopped, a rebuild may have emptied the directory.
+        // A missing identity file means that the data directory was emptied. Report that only if
+        // the node still runs after the read, because a rebuild empties the directory of a stopped
+        // node on purpose.
         let is_emptied = matches!(storage::identity(disk), Ok(None));
         let runs = requests.upgrade().is_some_and(|requests| !requests.is_closed());
         if !runs || is_emptied || began.elapsed() >= pause {
@@ -114,8 +115,8 @@ fn is_emptied_within(disk: &RealDisk, pause: Duration, requests: &Requests) -> b
 }
 
 /// The pause before the next scrub after damage was found. It doubles while the damage persists,
-/// because each round reads all files and writes a snapshot. With few writes, a damaged newest
-/// segment stays in use for weeks.
+/// because each scrub reads all files and writes a snapshot. Damage can persist for weeks if it is
+/// in the newest log segment and there are few writes.
 fn pause_after_damage(pause: Duration, was_damaged: bool, interval: Duration) -> Duration {
     let next = if was_damaged { 2 * pause } else { REPAIR_TIMEOUT };
     next.min(interval)

@@ -73,7 +73,10 @@ async fn remove_surplus(
     if !surplus.is_empty() {
         join_all(surplus.iter().map(|id| server.drain(*id))).await;
         handle.change_membership(surplus.into_iter().map(Change::Remove).collect()).await?;
-        info!("removed the members of the pods after {}", pod.address.name_of(last));
+        info!(
+            "scale-down: removed the members of all pods numbered higher than {}",
+            pod.address.name_of(last)
+        );
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Retires etcd's files as soon as the store or the members differ from what was imported.
+//! Moves etcd's files aside as soon as the store or the members differ from what was imported.
 
 use std::fs;
 use std::time::Duration;

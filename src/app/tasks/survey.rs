@@ -1,6 +1,6 @@
 //! The I/O for [`Survey`]: exchanges reports with the other members, and carries out the survey's
-//! decisions. It sets how far the engine takes part in Raft, and writes the lineage and the fence
-//! to disk.
+//! decisions. It sets how far the engine takes part in Raft. It also saves the lineage (the origin
+//! of the cluster's history) and any fence (a marker that forbids serving the data directory).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -32,24 +32,25 @@ use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::log_detail::detail;
 use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 
-/// The capacity of the task's queues for calls and for changes of connections.
+/// The capacity of each of the survey task's two queues: calls from peers, and state changes of
+/// peer connections.
 pub(crate) const QUEUE_MAX: usize = 64;
-/// How often the task checks whether an exchange of reports is due.
+/// How often the survey task checks whether an exchange of reports with a peer is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
-/// The poll interval while no exchange is urgent. After an event that makes an exchange urgent, the
-/// task returns to [`POLL_INTERVAL`] at once.
+/// The poll interval while no exchange of reports with a peer is urgent. As soon as an exchange
+/// becomes urgent, the survey task returns to [`POLL_INTERVAL`].
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a fenced member tries to send its final report, which says why it stops.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a member without data stays stalled before it logs the reason.
+/// How long a member without data may be unable to serve before it logs the reason.
 const EMPTY_NOTICE: Duration = Duration::from_secs(3);
-/// How long a member of an existing cluster stays stalled before it logs the reason. By then its
-/// status has already reported that there is no leader.
+/// How long a member of an existing cluster may be unable to serve before it logs the reason. By
+/// then its status has already reported that there is no leader.
 const LEADERLESS_NOTICE: Duration = Duration::from_secs(15);
-/// Maximum number of findings remembered to avoid duplicate log lines. The bound is needed because
-/// any host can cause findings.
+/// Maximum number of findings (problems seen in peers' reports) that are remembered to avoid
+/// duplicate log lines. The bound is needed because any host can cause findings.
 const LOGGED_MAX: usize = 256;
-/// A sentinel for the current commit index.
+/// A placeholder index that stands for the current commit index.
 const LATEST: Index = Index(u64::MAX);
 
 /// A state change of this member's outbound control connection to a peer.
@@ -71,8 +72,8 @@ pub(crate) struct SurveyParts {
 }
 
 impl SurveyParts {
-    /// Creates the inputs for the member whose directory is `disk`. Also returns the receiver for
-    /// the survey's verdict.
+    /// Creates the survey task's inputs for the member whose directory is `disk`. Also returns the
+    /// receiver for the survey's verdict.
     pub(crate) fn new(
         config: &NodeConfig,
         settings: Settings,
@@ -89,7 +90,7 @@ pub(crate) struct Member {
     pub(crate) handle: Handle<NoStore>,
     pub(crate) directories: SharedDirectories,
     pub(crate) client: PeerClient,
-    /// The transport's settings, which supply the timeout of an exchange.
+    /// The transport's settings, which supply the timeout of an exchange of survey reports.
     pub(crate) transport: transport::Config,
 }
 
@@ -114,7 +115,7 @@ impl Member {
     }
 }
 
-/// A peer's address, and the outcome of the exchange with that peer.
+/// A peer's address, and the outcome of the exchange of survey reports with that peer.
 type Exchanged = (String, Answer);
 
 struct Task {
@@ -129,14 +130,15 @@ struct Task {
     floor: EntryId,
     newcomers: Vec<NodeId>,
     stored: Lineage,
-    /// For each address and finding, the id of the peer's process when the finding was logged. A
-    /// finding is logged again only after that peer has restarted.
+    /// The findings (problems seen in peers' reports) that were logged, each with the id of the
+    /// peer's process at that time. A finding is logged again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
-    /// While the member is stalled: when the stall began, and the reason that was last logged.
+    /// While the member is unable to serve: since when, and the reason that was last logged.
     stalled: Option<(Instant, Option<Stall>)>,
 }
 
-/// Starts the task. Returns the service for the peer port, and the sender for link events.
+/// Starts the survey task. Returns the service for the peer port, and the sender for changes of
+/// peer connections.
 pub(crate) fn start(
     parts: SurveyParts,
     member: Member,
@@ -147,7 +149,8 @@ pub(crate) fn start(
     (SurveyService::server(calls, "stopping"), links)
 }
 
-/// Surveys until there is a verdict, or the driver has ended.
+/// Exchanges reports with the other members until this member must stop (it is removed or fenced),
+/// or the driver has ended.
 async fn run(
     parts: SurveyParts,
     member: Member,
@@ -212,7 +215,7 @@ impl Task {
         self.member.local(self.began, probe)
     }
 
-    /// Begins an exchange with every address that is due.
+    /// Starts exchanging survey reports with every peer whose next exchange is due.
     async fn ask_due(&mut self, now: Instant) -> Option<Local> {
         let local = self.local(LATEST).await?;
         let addresses = self.survey.addresses(&local.log);
@@ -264,7 +267,7 @@ impl Task {
             let (peer, addr) = (peer_report.id.get(), peer_report.address.as_str());
             let (own_last, peer_last) = (local.log.last, peer_report.last);
             let reason = fence.reason.as_str();
-            detail!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
+            detail!(reason, peer, addr, %own_last, %peer_last, "a peer's report fences this node");
         }
         Some(local)
     }
@@ -319,8 +322,8 @@ impl Task {
             LinkEvent::Accepted(peer) => drop(self.survey.on_rejection(peer, None)),
             LinkEvent::Rejected(peer, why) => self.on_rejection(peer, why),
             LinkEvent::Ended(peer) => {
-                // Drop the survey's own connection to this peer: it may be dead too, and would
-                // waste one attempt.
+                // Drop the survey's separate connection to this peer. That connection may be dead
+                // too, and the next exchange of reports would then fail.
                 self.channels.retain(|address, _| local.log.peers.get(&peer) != Some(address));
                 self.survey.on_disconnection(peer);
             }
@@ -340,8 +343,8 @@ impl Task {
         }
     }
 
-    /// Carries out the survey's decisions: updates the engine's participation, and saves a changed
-    /// lineage.
+    /// Carries out the survey's decisions: sets how far the engine takes part in Raft, and saves
+    /// the lineage (the origin of the cluster's history) if it has changed.
     async fn apply_decisions(&mut self, local: &Local) -> Option<()> {
         self.survey.check(local);
         let extent = self.survey.participation(local);
@@ -364,7 +367,8 @@ impl Task {
             let (lineage, disk) = (self.stored.clone(), self.disk.clone());
             let cluster_id = self.member.handle.status().cluster_id;
             let store = move || lineage.write(&disk, cluster_id);
-            // If this fails, the next start learns the lineage again.
+            // Ignore a failed write: after a restart, the member copies the lineage (the origin of
+            // its history) from its peers again.
             drop(off_loop(move || Ok(store())).await);
         }
         Some(())
@@ -377,8 +381,9 @@ impl Task {
         conditions.is_restore_ignored = self.survey.is_restore_ignored();
     }
 
-    /// Logs a lasting stall with its remedy. A member without data also adds the stall to its
-    /// conditions. Other members do not, because the advice rules describe their problem better.
+    /// If the member has been unable to serve for a while, logs the reason and the remedy. A member
+    /// without data also publishes the reason in its status. A member with data does not, because
+    /// the console's advice already describes its problem better.
     fn report_stall(&mut self, local: &Local) {
         let Some(stall) = self.survey.stall(local) else {
             if self.stalled.take().is_some() {
@@ -396,15 +401,20 @@ impl Task {
         }
     }
 
-    /// Returns the verdict. If it is a fence, first writes the fence to disk, and reports a
-    /// superseded or rolled-back directory to the other members.
+    /// Returns the reason why this member must stop. If the member is fenced, first saves the fence
+    /// to disk. If its data directory is superseded or rolled back, also reports that to the other
+    /// members.
     async fn end(mut self) -> Option<Verdict> {
         let verdict = self.survey.verdict()?.clone();
         let Verdict::Fenced(fence) = verdict.clone() else { return Some(verdict) };
         let disk = self.disk.clone();
         let written = off_loop(move || fence.write(&disk).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
-            error!(%error, "could not write the fence: a restart would serve this directory");
+            error!(
+                %error,
+                "could not write the fence file, which marks this data directory as unusable: \
+                 after a restart, the member would serve its data again"
+            );
         }
         let local = self.local(LATEST).await?;
         let local_report = self.survey.report(&local);
@@ -423,24 +433,25 @@ impl Task {
 fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
     let what = match finding {
         Finding::Stranger => {
-            "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN and \
-             `member list` of both. See \"Another cluster\" in docs/recovery.md"
+            "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN \
+             and `member list` of both clusters. See \"Another cluster\" in docs/recovery.md"
         }
         Finding::Rival => &Cause::Rival(peer_report.address.clone()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
         Finding::Forced => {
-            "a process at an unknown address belongs to a cluster that was forced from a member's \
-             data. That cluster counts as a copy and has to stop, unless the original member \
-             stays absent from this cluster"
+            "a process at an unknown address belongs to a cluster that was created with \
+             RAFT_FORCE_NEW_CLUSTER from the data of one of this cluster's members. The forced \
+             cluster counts as a copy and has to stop, unless that member stays absent from this \
+             cluster"
         }
         Finding::OtherHistory => {
-            "a peer has another data directory than the one recorded for it, and has to stop. The \
-             data here is kept: see \"Two histories\" in docs/recovery.md"
+            "a peer has another data directory than the one recorded for it, and has to stop. \
+             The data here is kept: see \"Two histories\" in docs/recovery.md"
         }
         Finding::Recreated => "a peer got a new data directory before this member had any data",
         Finding::RolledBack => {
-            "a peer has returned with less than it acknowledged: its volume was rolled back, and \
-             it has to be rebuilt"
+            "a peer has returned with a log that holds less than it acknowledged: its volume was \
+             rolled back, and it has to be rebuilt"
         }
         Finding::Ahead => {
             "this member lacks entries that it acknowledged to a peer. It serves no data, and is \

@@ -9,7 +9,8 @@ use tracing::warn;
 
 use crate::storage::{Disk as _, LEADER_FAULTS, RealDisk};
 
-/// The fault count, and the directory in which it is stored.
+/// The preferred leader's fault count, which delays its requests for leadership, and the directory
+/// in which it is stored.
 pub(super) struct FaultCount {
     disk: Option<RealDisk>,
     stored: u32,
@@ -38,7 +39,8 @@ impl FaultCount {
         }
     }
 
-    /// Removes the file, at once and without a sync: the process is about to end.
+    /// Removes the file with the fault count, at once and without a sync: the process is about to
+    /// end.
     pub(super) fn clear(self) {
         if let Some(Err(error)) = self.disk.map(|disk| disk.remove(LEADER_FAULTS.name))
             && error.kind() != ErrorKind::NotFound

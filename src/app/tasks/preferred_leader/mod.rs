@@ -63,8 +63,8 @@ struct Voters {
 }
 
 impl Voters {
-    /// Fetches the readiness and rank of the other voters. Skips those without contact within
-    /// `silence_max`, so that a dead voter causes no delay.
+    /// Fetches the readiness and leadership rank of the other voters. Skips voters that have not
+    /// been heard from within `silence_max`, so that a dead voter causes no delay.
     async fn poll(&self, silence_max: Duration) -> Vec<Voter> {
         let Some(calls) = self.calls.get() else { return Vec::new() };
         let voters = self.handle.membership().voters;
@@ -105,8 +105,8 @@ async fn transfer_leadership(voters: Voters, election_timeout_min: Duration) {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut pause = Duration::ZERO;
         while leads(&handle.status()) {
-            // Poll often, to find a returning voter soon. Unlike a transfer, a poll blocks no
-            // write.
+            // Poll the other voters often, to notice soon when one returns. Unlike a leadership
+            // transfer, a poll does not block writes.
             pause = (2 * pause).clamp(POLL_INTERVAL, RETRY_MIN);
             if let Some(to) = priority::successor(&voters.poll(election_timeout_min).await) {
                 info!(to = to.get(), "this member has priority 0, and transfers leadership");
@@ -123,7 +123,8 @@ async fn transfer_leadership(voters: Voters, election_timeout_min: Duration) {
     }
 }
 
-/// Requests leadership whenever `preference` decides so. Ends when the member stops.
+/// Requests leadership for this member whenever `preference` says that a request is due. Ends when
+/// the member stops.
 async fn request_leadership_when_due(
     voters: Voters,
     mut preference: Preference,

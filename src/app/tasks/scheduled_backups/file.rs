@@ -44,7 +44,8 @@ pub(super) enum Error {
         /// The I/O error.
         source: io::Error,
     },
-    /// The backups' file system, which the data directory does not share, is full.
+    /// The backups are on a file system separate from the data directory, and that file system is
+    /// full.
     #[error("the file system of {} (RAFT_BACKUP_DIR) is full", .0.display())]
     Full(PathBuf),
     /// The backup would use disk space that is reserved for the data directory.
@@ -457,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_keeps_backups_that_were_ahead_of_the_store() {
+    fn retention_keeps_backups_that_once_had_a_higher_revision_than_the_store() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         for (unix_s, revision) in (1..).zip([7, 8, 9, 1, 2, 10, 11, 12]) {
             write(root.path(), &names, unix_s, revision);
@@ -466,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_keeps_backups_that_were_ahead_of_the_store_at_startup() {
+    fn retention_keeps_backups_that_had_a_higher_revision_than_the_store_at_startup() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         let dir = root.path();
         assert_eq!(names.keep_ahead(&dir.join("missing"), 1).expect("no error"), None);

@@ -38,10 +38,11 @@ const EMPTY_REVISION: i64 = 1;
 /// The maximum backoff after a failure, and the maximum sleep between two readings of the clock.
 /// The sleep is bounded because an operator may change the clock.
 const POLL_INTERVAL_MAX: Duration = Duration::from_mins(1);
-/// The maximum spacing between the members' catch-up backups after a missed turn.
+/// Members that missed a scheduled backup make up for it one after another, at most this far apart.
 const CATCH_UP_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
-/// One member's backup schedule: one turn per interval, at an offset that depends on its rank.
+/// One member's backup schedule. The member has one *turn* (scheduled backup time) per interval.
+/// The turn's offset within the interval depends on the member's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Turns {
     interval_ms: u64,
@@ -56,18 +57,18 @@ impl Turns {
         self.interval_ms * self.rank / self.members
     }
 
-    /// The number of the turn that began last.
+    /// The sequence number of this member's latest scheduled backup time, as of `now_ms`.
     fn at(self, now_ms: u64) -> u64 {
         (now_ms + self.interval_ms - self.offset_ms()) / self.interval_ms
     }
 
-    /// The time until the next turn begins.
+    /// The time until this member's next scheduled backup.
     fn until_next(self, now_ms: u64) -> Duration {
         let since = (now_ms + self.interval_ms - self.offset_ms()) % self.interval_ms;
         Duration::from_millis(self.interval_ms - since)
     }
 
-    /// How long the member waits before it writes the backup of a missed turn.
+    /// How long the member waits before it makes up for a missed scheduled backup.
     fn catch_up_after(self) -> Duration {
         let step = Duration::from_millis(self.interval_ms / self.members);
         step.min(CATCH_UP_INTERVAL_MAX) * u32::try_from(self.rank).unwrap_or(u32::MAX)
@@ -110,7 +111,7 @@ impl Backups {
         })
     }
 
-    /// Writes a backup in each turn of this member. It does not end by itself.
+    /// Writes a backup at each of this member's scheduled times, until the member stops.
     async fn run(self) {
         self.metrics.backups.interval_seconds.set(self.interval().as_secs_f64());
         let mut last_ms = self.latest().await;
@@ -172,9 +173,9 @@ impl Backups {
                 file = %path.display(),
                 backup_revision,
                 store_revision = revision,
-                "a backup is ahead of the store, and is kept: the cluster began empty or with \
-                 older data. If that is a mistake, mount the volume with the data, or use \
-                 RAFT_RESTORE"
+                "a backup is ahead of the store (it has a higher revision), and is kept: the \
+                 cluster began empty or with older data. If that is a mistake, mount the volume \
+                 with the data, or use RAFT_RESTORE"
             );
         }
         Ok(())
