@@ -21,7 +21,8 @@ pub struct Catalog {
     pub(super) bases: Vec<Base>,
     /// The histories that other clusters were seen writing at the same time as this one.
     pub(super) overlaps: Vec<History>,
-    /// The unbroken sequences of segments, each as (index before its first entry, last segment).
+    /// The unbroken sequences of segments. Each pair holds the log index just before the sequence,
+    /// and the sequence's last segment.
     runs: Vec<(u64, Label)>,
 }
 
@@ -48,8 +49,8 @@ pub struct Range {
 #[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub(super) struct Retention {
     pub(super) period_ms: u64,
-    /// A larger gap between two consecutive segment timestamps does not count towards a segment's
-    /// age.
+    /// If two consecutive segment timestamps differ by more than this, the difference does not
+    /// count towards a segment's age.
     pub(super) step_max_ms: u64,
     /// The age of the newest segment, by a monotonic clock.
     pub(super) newest_age_ms: u64,
@@ -100,7 +101,7 @@ impl Catalog {
         self.segments.last().max(self.states.last()).map(|name| name.label)
     }
 
-    /// Whether the newest range extends to the newest object.
+    /// Whether the history can be restored up to its newest object.
     pub(crate) fn restores_its_end(&self) -> bool {
         let reached = self.bases.last().map(|base| self.reach(base).end);
         reached.is_some() && reached == self.end().map(|label| label.end)
@@ -125,7 +126,7 @@ impl Catalog {
         self.states.iter().chain(&self.segments)
     }
 
-    /// The last object that a replay from `base` reaches.
+    /// The last archived object that can be replayed from the snapshot `base` without a gap.
     pub(super) fn reach(&self, base: &Base) -> Label {
         let index = base.label.end.index;
         let run = self.runs.iter().find(|(start, last)| (*start..=last.end.index).contains(&index));
@@ -165,8 +166,8 @@ impl Catalog {
         let Some(newest) = self.bases.last() else { return Vec::new() };
         let position = |label: Label| (label.end, label.time_ms);
         let is_old = |base: &&Base| Some(position(base.label)) <= horizon.map(position);
-        // Keep the last base snapshot before the horizon, because a restore to the horizon starts
-        // there.
+        // Keep the last base snapshot before `horizon`, the start of the retention period. A
+        // restore to that point needs this snapshot.
         let oldest = self.bases.iter().rfind(is_old).unwrap_or(&self.bases[0]);
         let kept = oldest.parts[0].label;
         let is_expired = |name: &&Name| {

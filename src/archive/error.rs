@@ -71,10 +71,10 @@ pub enum Error {
          before the key"
     )]
     Encrypted(String, u32),
-    /// The newest object uses this key id, which is not among this member's keys.
+    /// The newest object uses this encryption key id, which is not among this member's keys.
     #[error(
-        "the members' keys differ: the leader writes the archive {}. Give all members the same \
-         RAFT_ARCHIVE_KEY_FILE",
+        "the members' encryption keys differ: the leader writes the archive {}. Give all members \
+         the same RAFT_ARCHIVE_KEY_FILE",
         encryption(*.0)
     )]
     OtherKey(u32),

@@ -22,8 +22,8 @@ use super::format::segment::{ArchivedEntry, Link, RECORDS_MAX, Segment};
 /// The size at which a block of the buffer is closed. The buffer grows and shrinks in blocks, so
 /// that no append moves much memory.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
-/// The cap on the target size of an object. It fits one request on a slow link, so no multipart
-/// upload is needed.
+/// The maximum target size of an archived object. Such an object can be uploaded in one request
+/// even on a slow link, so no multipart upload is needed.
 const OBJECT_BYTES_MAX: usize = 2 << 20;
 
 /// The ring buffer of applied entries. Lock order: take the store's lock before the buffer's.
@@ -37,7 +37,7 @@ pub struct Feed {
 
 #[derive(Default)]
 struct Buffer {
-    /// The entry before the oldest record.
+    /// The position of the log entry just before the oldest buffered entry.
     start: Point,
     head: Point,
     /// Blocks of encoded records, each with the position of its last entry. The commands are
@@ -68,13 +68,14 @@ impl Feed {
         Self { buffer, capacity_bytes, clock: Box::new(clock), upload_due: Notify::new() }
     }
 
-    /// Locks the feed for appending. The caller must hold the store's write lock, so that readers
-    /// of the store always see a feed that ends at the same entry.
+    /// Locks the buffer for appending. The caller must hold the store's write lock, so that readers
+    /// of the store always see a buffer that ends at the store's last applied entry.
     pub fn appender(&self) -> Appender<'_> {
         Appender { feed: self, buffer: self.buffer.locked(), now_ms: self.now_ms() }
     }
 
-    /// Empties the feed, because a snapshot up to `start` has replaced the store.
+    /// Empties the buffer of applied entries, because a snapshot up to `start` has replaced the
+    /// store.
     pub fn reset(&self, start: Point) {
         *self.buffer.locked() = Buffer { start, head: start, ..Buffer::default() };
     }
@@ -83,12 +84,13 @@ impl Feed {
         (self.clock)()
     }
 
-    /// The target size of a segment or of a base snapshot's part, before compression.
+    /// The target size of an archived object (a segment, or a part of a base snapshot), before
+    /// compression.
     pub(super) fn object_bytes(&self) -> usize {
         (self.capacity_bytes / 8).min(OBJECT_BYTES_MAX)
     }
 
-    /// The entry before the oldest record.
+    /// The position of the log entry just before the oldest buffered entry.
     pub(super) fn start(&self) -> Point {
         self.buffer.locked().start
     }
@@ -192,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_feed_drops_only_its_oldest_entries() {
+    fn full_upload_buffer_drops_only_its_oldest_entries() {
         let feed = Feed::new(Point::default(), 8000, || 5);
         let command = |index: u64| Bytes::from(vec![index as u8; 90]);
         for index in 1..=1000 {

@@ -212,7 +212,7 @@ impl<B: Bucket> Archive<B> {
     pub(super) async fn read(&self, history: History, name: Name) -> Result<Bytes, Error> {
         let path = name.path(history);
         if name.size_bytes > envelope::BYTES_MAX {
-            return Err(Error::Damaged(path, "it is too large"));
+            return Err(Error::Damaged(path, "its size exceeds the limit for archive objects"));
         }
         envelope::open(history, name, self.bucket.get(&path).await?, &self.keys)
     }

@@ -21,7 +21,7 @@ async fn restored_fixture(limits: Limits) -> Result<Restored, RestoreFailure> {
 }
 
 #[tokio::test]
-async fn format_1_restores_with_its_recorded_hash() {
+async fn archive_in_format_1_is_restored_and_matches_its_recorded_hash() {
     let restored = restored_fixture(Limits::offline(Some(1 << 20))).await.expect("restores");
     let store = restored.machine.store();
     assert_eq!((store.revision(), store.live_keys(), store.leases().count()), (5, 2, 1));
@@ -48,7 +48,7 @@ fn history(number: u32, revisions: [i64; 2], minutes: [u64; 2]) -> Catalog {
 }
 
 #[test]
-fn history_is_chosen_only_where_the_target_is_unambiguous() {
+fn restore_selects_a_history_only_when_the_choice_is_unambiguous() {
     let restored = history(2, [1050, 1060], [61, 70]);
     let unbumped = history(2, [50, 60], [61, 70]);
     let emptied = history(2, [1, 300], [61, 70]);

@@ -132,7 +132,7 @@ impl Day {
 /// A time of day.
 struct Clock {
     time: NaiveTime,
-    /// The unit of the last digit that was typed.
+    /// The smallest unit that the user typed, such as one minute for `14:02`.
     precision_ms: i64,
     zone: Option<FixedOffset>,
 }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn parsed_time_spans_one_unit_of_its_precision() {
+    fn parsed_time_is_an_interval_as_long_as_the_smallest_unit_typed() {
         let now = DateTime::parse_from_rfc3339("2026-12-27T15:12:00+01:00").expect("a time");
         for (raw, expected) in [
             ("2026-12-27T05:57:26.907Z", "2026-12-27T05:57:26.907Z"),

@@ -13,7 +13,8 @@ use super::aws_file::{self, MalformedLine, Section, Sections};
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
-/// The older name of the session token, and the name that `object_store` has for it.
+/// Other variable names for the session token: AWS's older name, and the name that `object_store`
+/// uses.
 const TOKEN_ALIASES: [&str; 2] = ["AWS_SECURITY_TOKEN", "AWS_TOKEN"];
 const TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const ROLE: &str = "AWS_ROLE_ARN";
@@ -86,7 +87,10 @@ impl SharedFile {
             Err(error) => return Err(format!("AWS's {default} file {path:?}: {error}")),
         };
         let sections = aws_file::parse(&text).map_err(|MalformedLine(number)| {
-            format!("line {number} of {path:?} is neither `[SECTION]` nor `NAME = VALUE` below one")
+            format!(
+                "line {number} of {path:?} is neither `[SECTION]` nor `NAME = VALUE` within a \
+                 section"
+            )
         })?;
         Ok(Self { path, sections })
     }
@@ -145,7 +149,7 @@ impl Profile {
         if let Some(services) = profile.get("services") {
             let heading = format!("services {services}");
             let missing =
-                || format!("{:?} lacks [{heading}], which its profile names", config.path);
+                || format!("{:?} lacks [{heading}], which the AWS profile refers to", config.path);
             profile.services = config.sections.get(&heading).cloned().ok_or_else(missing)?;
         }
         Ok(profile)
@@ -157,7 +161,7 @@ impl Profile {
         value(&self.in_credentials, entry).or_else(|| value(&self.in_config, entry))
     }
 
-    /// Sets the first of `variables` from `entry`, unless one of them is set.
+    /// If none of `variables` is set, sets the first of them to the value of the profile's `entry`.
     fn add_default(&self, set: &mut Variables, variables: &[&str], entry: &str) {
         add_unless_set(set, variables, self.get(entry));
     }

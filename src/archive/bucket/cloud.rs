@@ -175,7 +175,10 @@ impl CloudBucket {
             found => Ok(found?),
         }?;
         if found.meta.size > envelope::BYTES_MAX.into() {
-            return Err(Error::Damaged(path.to_owned(), "it is too large"));
+            return Err(Error::Damaged(
+                path.to_owned(),
+                "its size exceeds the limit for archive objects",
+            ));
         }
         let mut object = Vec::with_capacity(found.meta.size as usize);
         let mut pieces = found.into_stream();

@@ -12,7 +12,7 @@ use super::{Variables, aws};
 
 const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 
-/// The variables that name a file which a client reads when it is built.
+/// The variables that hold file paths. The bucket client reads these files when it is created.
 pub(super) const FILES: [&str; 4] = [
     "AWS_CA_BUNDLE",
     "GOOGLE_APPLICATION_CREDENTIALS",

@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn objects_are_private_in_a_public_directory() {
+    async fn archive_files_are_owner_only_even_in_a_world_readable_directory() {
         const OLD: &str = "1-0000000000000001-00000001";
         let root = tempfile::tempdir().expect("a folder");
         for name in ["", OLD, "unrelated"] {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn unmounted_archive_is_refused_until_remounted_or_its_record_is_deleted() {
+    fn archive_directory_is_refused_while_its_recorded_mount_point_is_unmounted() {
         let data = tempfile::tempdir().expect("a folder");
         let check = |root: &str, device_of_mount: u64| {
             let directory = Directory::new(root.as_ref(), Some(data.path())).expect("a path");

@@ -39,7 +39,7 @@ type Variables = std::collections::BTreeMap<String, String>;
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "archive"), expect(dead_code, reason = "no storage is opened"))]
 pub(crate) enum Usage<'a> {
-    /// Uploads by the member with this data directory.
+    /// Write access, for the uploads of the member that owns `data_dir`.
     Upload { data_dir: &'a Path },
     /// Read-only access, as for a restore.
     Restore,

@@ -86,7 +86,7 @@ async fn checksum_is_sent_only_to_a_bucket_that_demands_it() {
 }
 
 #[tokio::test]
-async fn credentials_are_reloaded_unless_their_file_is_half_written() {
+async fn credentials_are_reloaded_only_from_a_complete_file() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s");
     std::fs::write(&file, keys("old")).expect("a write");

@@ -79,7 +79,7 @@ pub(crate) fn open(
             let opened = body.split_first_chunk_mut().and_then(|(nonce, body)| {
                 key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(&path), body).ok()
             });
-            opened.ok_or_else(|| damaged("its authentication tag differs"))?
+            opened.ok_or_else(|| damaged("decryption failed: wrong authentication tag"))?
         }
         Some((_, None)) => body,
         None if name.key_id == NO_KEY => return Err(Error::Unencrypted(name.path(history))),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn object_opens_only_with_its_key() {
+    fn encrypted_object_can_be_read_only_with_its_key() {
         for (sealing, opening) in [("-", "-"), ("1", "1"), ("1", "21"), ("21", "2"), ("-", "1-")] {
             assert_eq!(round_trip(sealing, opening), Ok("secret".into()), "{sealing} {opening}");
         }

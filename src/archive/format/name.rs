@@ -14,8 +14,8 @@ pub(crate) const STATE: &str = "state";
 /// The subfolder of a history that records which other histories were written at the same time.
 pub(crate) const OVERLAPS: &str = "overlaps";
 
-/// Identifies the data directory of the member that uploads. It distinguishes clusters with the
-/// same cluster id, because only the members of one history know each other's directories.
+/// Identifies the data directory of the member that uploads. This id distinguishes two clusters
+/// that have the same cluster id, because a member knows only the directories of its own cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Writer(pub u32);
 

@@ -56,7 +56,8 @@ impl ArchivedEntry {
     }
 }
 
-/// Identifies an entry. It leaves out the times, so all members compute the same link.
+/// Identifies a log entry by its position and checksum. It has no timestamps, so it is equal on all
+/// members.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Link {
     #[prost(message, required, tag = "1")]
@@ -86,7 +87,8 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// Encodes the link and then each record, as length-delimited protobuf messages.
+    /// Encodes the reference to the preceding entry and then each record, as length-delimited
+    /// protobuf messages.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.previous.encode_length_delimited_to_vec();
         for record in &self.records {
@@ -112,7 +114,8 @@ impl Segment {
         self.records.last().map_or(self.previous.point, |last| last.point(index))
     }
 
-    /// The link to the entry `index`, if that entry is in the segment or directly before it.
+    /// The position and checksum of the entry `index`, if that entry is in the segment or directly
+    /// before it.
     pub(crate) fn link(&self, index: u64) -> Option<Link> {
         match index.checked_sub(self.previous.point.index)? {
             0 => Some(self.previous),

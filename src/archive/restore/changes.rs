@@ -83,8 +83,8 @@ impl Window {
         self.since.is_some_and(|since| since.compare(moment).is_gt())
     }
 
-    /// The window as log indexes: (exclusive start, inclusive end). If a wrong clock makes several
-    /// ranges match, returns the widest.
+    /// The requested range of changes as log indexes: (exclusive start, inclusive end). If a wrong
+    /// clock makes several ranges match, returns the widest.
     fn indexes(self, catalog: &Catalog) -> (u64, u64) {
         let labels = || catalog.segments.iter().map(|name| name.label);
         let first = labels().find(|label| !self.is_after(label.moment()));

@@ -18,11 +18,11 @@ use crate::archive::objects::Archive;
 
 /// How many non-empty segments are read on each side of the replay's last entry.
 const NEARBY_SEGMENTS: usize = 2;
-/// The longest time between two timestamps of a running cluster: the interval of its empty segments
-/// plus one upload interval.
+/// The longest time that a running cluster goes without archiving a timestamp. An idle cluster
+/// writes an empty segment every minute, and one upload interval is added to that.
 const UNSTAMPED_MS_MAX: u64 = 65_000;
 
-/// A timestamp at a log position, with its lower and upper bounds.
+/// The earliest and the latest time that the archive gives for a log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Stamp {
     at: Point,
@@ -38,11 +38,12 @@ struct Stamp {
 struct Conflict {
     /// The lowest and the highest revision that the store may have had at the target.
     revisions: (i64, i64),
-    /// The log position of the timestamp that is too early.
+    /// The log position whose timestamp is earlier than a preceding timestamp.
     early: Point,
 }
 
-/// Fails unless `end`, where a replay has stopped, is the only state that `time_ms` can mean.
+/// Checks that the target time `time_ms` identifies only one state: `end`, where the replay has
+/// stopped.
 pub(super) async fn check<B: Bucket>(
     archive: &Archive<B>,
     catalog: &Catalog,
@@ -68,8 +69,9 @@ pub(super) async fn check<B: Bucket>(
         let Err(Conflict { revisions: (from, to), early }) = decide(&stamps, end, time_ms) else {
             return Ok(());
         };
-        // Read the segments with the early timestamp before failing. If their writer was catching
-        // up, the time in the name is too early even with correct clocks.
+        // Before failing, read the segments whose timestamps look too early. If their uploader was
+        // catching up, the timestamp in a segment's name is too early even though all clocks are
+        // correct.
         due = unread.extract_if(.., |name| name.label.end == early).collect();
         if due.is_empty() {
             return Err(Error::ClockRanBackwards(from, to));
@@ -83,8 +85,9 @@ impl Stamp {
     }
 }
 
-/// Adds the timestamps of the segment's entries to `stamps`. Also gives the timestamp from the
-/// segment's name an upper bound: the time at which its last entry was applied.
+/// Adds the timestamps of the segment's entries to `stamps`. `stamps` already holds the timestamp
+/// from the segment's name. That timestamp's upper bound is raised to the time at which the
+/// segment's last entry was applied.
 fn add_entries(stamps: &mut Vec<Stamp>, name: &Name, segment: &Segment) {
     let last_ms = segment.records.last().map_or(0, |last| last.applied_ms);
     if let Some(label) = stamps.iter_mut().find(|stamp| **stamp == Stamp::of_name(name)) {
@@ -100,14 +103,14 @@ fn add_entries(stamps: &mut Vec<Stamp>, name: &Name, segment: &Segment) {
 }
 
 fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
-    // Split the timestamps at the target. Empty segments at `end` can lie on either side of it, so
-    // their time decides.
+    // Split the timestamps into those before and those after the restore target. An empty segment
+    // at the position `end` can belong to either side, so its timestamp decides.
     let cut = stamps.partition_point(|stamp| {
         stamp.at < end || (stamp.at == end && (!stamp.is_label || stamp.earliest_ms <= time_ms))
     });
     let (before, after) = stamps.split_at(cut);
-    // A clock ran backwards if a timestamp before the cut is later than the last one there, or if a
-    // timestamp after the cut is earlier than the first one there.
+    // Look for a clock that ran backwards. In `before`, no timestamp may be later than the last
+    // one. In `after`, no timestamp may be earlier than the first one.
     let at_end = before.iter().rev().take_while(|stamp| stamp.at == end);
     let left_ms = at_end.map(|stamp| stamp.latest_ms).max().unwrap_or(time_ms).min(time_ms);
     let right_ms = after.first().map_or(time_ms, |stamp| stamp.earliest_ms.max(time_ms));
@@ -124,9 +127,9 @@ fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
     Err(Conflict { revisions: (from.revision, to.revision), early })
 }
 
-/// Finds a backward clock step so close to `time_ms` that the clock may have passed `time_ms`
-/// twice. The exact time of the step is unknown. Returns the index of the highest timestamp before
-/// the step, and the log position after the step.
+/// Finds a place where the clock was set back so close to `time_ms` that it may have shown
+/// `time_ms` twice. The exact time of that jump is unknown. Returns the index of the highest
+/// timestamp before the jump, and the log position after the jump.
 fn step_back_near(stamps: &[Stamp], time_ms: u64) -> Option<(usize, Point)> {
     let mut peak = (0, 0);
     stamps.iter().enumerate().find_map(|(place, stamp)| {

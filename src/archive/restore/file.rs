@@ -34,7 +34,7 @@ impl BackupFile {
     /// Checks that a backup can be written at `path`, so that a bad path fails before the replay.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
-            return Err(io::Error::other("it is a directory or a device; name a file"));
+            return Err(io::Error::other("the path is a directory or a device; name a file"));
         }
         // Resolve a symbolic link, so that the backup replaces the link's target and not the link.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;

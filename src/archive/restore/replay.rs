@@ -22,7 +22,7 @@ use crate::kv::{
 use super::clock;
 use super::target::Target;
 
-/// Changes examined by one step of physical compaction.
+/// The number of key changes that one step of physical compaction examines.
 const COMPACT_CHANGES: usize = 10_000;
 
 /// The resource limits of a replay.
@@ -149,9 +149,9 @@ pub(super) struct Replay<'a, B> {
 }
 
 impl<B: Bucket> Replay<'_, B> {
-    /// Replays from the newest readable snapshot in `bases`; each of them leads to the same state.
-    /// `after` is the nearest restorable point after the target, which a failure suggests to the
-    /// user.
+    /// Replays from the newest readable snapshot in `bases`; all of them lead to the same state.
+    /// `after` is the nearest restorable point after the target. If the replay fails, the error
+    /// suggests that point to the user.
     pub(super) async fn run(
         &mut self,
         bases: &[&Base],
@@ -210,8 +210,9 @@ impl<B: Bucket> Replay<'_, B> {
         after: Option<Moment>,
     ) -> Result<Restored, RestoreFailure> {
         let Err(error) = self.apply_chain(base, &mut state).await else { return Ok(state) };
-        // Suggest the nearest restorable point in the failure. After a mismatch that is the base
-        // snapshot, because the replay may have diverged at any later entry.
+        // Suggest the nearest restorable point in the error. If the replayed state did not match
+        // the cluster's, that point is the base snapshot, because the replay may have diverged at
+        // any later entry.
         let before = match error {
             Error::Unavailable(_) | Error::TooLarge(_) => return Err(error.into()),
             Error::Mismatch(_) => base.label.moment(),
@@ -227,8 +228,8 @@ impl<B: Bucket> Replay<'_, B> {
     /// the same entry at that index. So the entries of two different logs are never mixed.
     async fn apply_chain(&mut self, base: &Base, state: &mut Restored) -> Result<(), Error> {
         let (archive, catalog) = (self.archive, self.catalog);
-        // Compare only the last hash before the target. Hashing reads the whole store, and covers
-        // the earlier revisions too.
+        // Compare only the last hash before the target. Each comparison has to read the whole
+        // store, and the last hash covers the earlier revisions too.
         let hash = catalog
             .states
             .iter()
@@ -250,7 +251,8 @@ impl<B: Bucket> Replay<'_, B> {
                 Err(error) if error.is_unreadable_object() => {
                     state.warnings.push(error.clone());
                     obstacle = Some(error);
-                    // Continue if another segment has the same entries, as after a leader change.
+                    // Skip the unreadable segment if another segment has the same entries, as can
+                    // happen after a leader change.
                     if catalog.chain(base).any(|other| other > name && continues(other)) {
                         continue;
                     }

@@ -9,12 +9,12 @@ use crate::kv::is_ahead_of_clock;
 
 use super::target::Target;
 
-/// The unit of a revision bump. It exceeds the revisions that any cluster can make after its last
-/// upload.
+/// A restore raises the revision by a multiple of this. It is more than the number of revisions
+/// that any cluster can create after its last upload.
 const BUMP_STEP: u64 = 1_000_000_000;
 
-/// The extent of a history, from its first object to its last. It includes gaps, so that damage to
-/// one history does not cause another history to be selected.
+/// The range of an archived history, from its first object to its last. The range includes any
+/// gaps. Otherwise a restore could select the wrong history when the right one is damaged.
 #[derive(Clone, Copy)]
 struct Span<'a> {
     catalog: &'a Catalog,
@@ -74,8 +74,9 @@ pub fn select<'a>(
     named: Option<&str>,
 ) -> Result<&'a Catalog, RestoreFailure> {
     let mut all: Vec<Span<'_>> = catalogs.iter().filter_map(Span::of).collect();
-    // Ignore an empty history if a complete history has the same number. A leader that is deposed
-    // during its first upload leaves the empty history, and the next leader reuses the number.
+    // Ignore an empty history if a complete history has the same sequence number. A leader that is
+    // deposed during its first upload leaves such an empty history behind, and the next leader
+    // reuses the number.
     let whole: Vec<_> = all.iter().filter(|span| span.has_base()).copied().collect();
     let has_twin = |stub: &Span<'_>| {
         let (stub_history, end) = (stub.catalog.history, stub.range.to.revision);
@@ -89,8 +90,9 @@ pub fn select<'a>(
     let mut candidates = all.clone();
     candidates.retain(|&Span { catalog: Catalog { history, .. }, range }| match (named, target) {
         (Some(name), _) => name == history.to_string() || name == history.number.to_string(),
-        // Keep the newest history, and every history that ends above the newest one's first
-        // revision. The newest may have begun by accident, on empty or outdated disks.
+        // Keep the newest history as a candidate. Also keep every history whose last revision is
+        // above the newest history's first revision, because the newest history may have begun by
+        // accident, on empty or outdated disks.
         (None, Target::Latest) => {
             *history == newest.catalog.history || range.to.revision > newest.range.from.revision
         }
@@ -124,7 +126,7 @@ pub fn select<'a>(
             let why = "several clusters have written to this archive at the same time";
             (why, all.iter().copied().filter(is_choice).collect())
         }
-        [] if named.is_some() => ("no history has this name", all),
+        [] if named.is_some() => ("the archive has no history of this name", all),
         [] => {
             let ranges: Vec<Range> = catalogs.iter().flat_map(Catalog::ranges).collect();
             return Err(target.outside(&ranges));
@@ -137,7 +139,7 @@ pub fn select<'a>(
     Err(Error::Ambiguous(why, choices.iter().map(line).collect()).into())
 }
 
-/// The histories that were written at the same time as that of `catalog`.
+/// The other archived histories that were written at the same time as the history in `catalog`.
 pub(crate) fn overlapping(catalogs: &[Catalog], catalog: &Catalog) -> Vec<History> {
     let overlaps = |other: &Span<'_>| Span::of(catalog).is_some_and(|span| span.overlaps(*other));
     catalogs.iter().filter_map(Span::of).filter(overlaps).map(|span| span.catalog.history).collect()
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn selection_skips_only_empty_histories_without_a_base_snapshot() {
+    fn restore_skips_a_history_only_if_it_has_no_changes_and_no_base_snapshot() {
         let stub = |number| history(number, 1, false, 5);
         let damaged = history(1, 1, false, 9);
         // `expected` is the creator of the selected history. The complete history has creator 2.
@@ -191,8 +193,8 @@ mod tests {
             (stub(1), 2, Target::Revision(5), None, Some(2)),
             (damaged.clone(), 2, Target::Revision(5), None, None),
             (damaged, 2, Target::Revision(7), None, None),
-            // Do not fall back to the old history just because the new cluster has no base snapshot
-            // yet.
+            // The selection must fail if the newest history has no base snapshot yet. It must not
+            // fall back to the older history.
             (stub(2), 1, Target::Latest, None, None),
         ] {
             let mut catalogs = [other, history(number, 2, true, 8)];

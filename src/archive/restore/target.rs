@@ -53,7 +53,7 @@ impl Target {
                 Err("write a time with colons, as in 01:30, and a revision without leading zeros")
             }
             Ok(revision @ 1..) => Ok(exact(Self::Revision(revision))),
-            Ok(_) => Err("the first revision is 1"),
+            Ok(_) => Err("a revision must be at least 1"),
             Err(_) if raw.trim().eq_ignore_ascii_case("latest") => Ok(exact(Self::Latest)),
             Err(_) => {
                 let Span { first_ms, last_ms, assumption } = time::parse(raw, now)?;
@@ -86,7 +86,7 @@ impl Target {
         self.compare(range.from).is_ge() && self.compare(range.to).is_le()
     }
 
-    /// The failure for a target that none of `ranges` contains.
+    /// Builds the error for a restore target that lies outside all restorable `ranges`.
     pub(super) fn outside(self, ranges: &[Range]) -> RestoreFailure {
         if ranges.is_empty() {
             return Error::Empty.into();

@@ -17,13 +17,13 @@ use super::observe::Job;
 use super::spool::Spool;
 use super::{Member, Uploader};
 
-/// A new base snapshot is due when the segments after the last one exceed both this size and twice
-/// that snapshot's size. This bounds the time of a restore, and keeps snapshots a small share of
-/// the uploads.
+/// A new base snapshot is due when the segments since the previous snapshot are larger than this,
+/// and also more than twice as large as that snapshot. This bounds the time of a restore, and keeps
+/// snapshots a small share of the uploads.
 const CHAIN_BYTES_MIN: u64 = 64 << 20;
 const BASE_AGE_MAX: Duration = Duration::from_hours(24);
-/// How long a base snapshot or a hash waits for the preceding segments while their upload is
-/// failing, in upload intervals.
+/// A base snapshot or a store hash is uploaded after the segments that precede it. If those uploads
+/// are failing, it waits for this many upload intervals.
 const SEGMENT_WAIT_INTERVALS: u32 = 6;
 /// Maximum upload attempts for one part. If all fail, the whole base snapshot is abandoned.
 const PART_ATTEMPTS: u32 = 4;
@@ -65,8 +65,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let now_ms = self.feed.now_ms();
         let age = Duration::from_millis(now_ms.abs_diff(base.label.time_ms));
         // Renew an old base snapshot even in an idle cluster, because a bucket lifecycle rule could
-        // delete it. But do not renew one with a future timestamp while the cluster is idle,
-        // because it would still sort after its replacement.
+        // delete it. The exception is an idle cluster's snapshot with a future timestamp: that
+        // snapshot would still look newer than its replacement.
         let is_renewable = chain_bytes > 0 || base.label.time_ms < now_ms;
         base.parts.iter().chain(catalog.chain(base)).any(has_other_key)
             || chain_bytes > CHAIN_BYTES_MIN.max(2 * size_bytes(&base.parts))
@@ -82,8 +82,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok((snapshot, Label { end, time_ms, writer: self.settings.writer, count: 0, kind }))
     }
 
-    /// Waits until the segments up to `label` are uploaded. So the end of a history is always a
-    /// segment, which the next leader can compare with its log.
+    /// Waits until the log segments up to `label` are uploaded. This ensures that an archived
+    /// history never ends beyond its last segment, which the next leader compares with its own log.
     async fn await_segments(&self, label: Label) -> Result<(), Error> {
         let mut tips = self.tip.subscribe();
         loop {
@@ -126,8 +126,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             if is_last {
                 break (name, part);
             }
-            // If the spool is full, upload the part now. The snapshot stays open meanwhile, so the
-            // store may abort it to free pinned history.
+            // If there is no room to buffer the part, upload it now. The snapshot stays open during
+            // the upload, so the store may abort the snapshot to free the old versions that it
+            // pins.
             if let Some(part) = spool.push(name, part, self.member.disk_room()) {
                 self.upload_part(history, (name, part), &spool, sent).await?;
             }
@@ -144,8 +145,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// Uploads one part, with retries. Aborts as soon as the log needs the disk space that `spool`
-    /// occupies.
+    /// Uploads one part of a base snapshot, with retries. Aborts as soon as the Raft log needs the
+    /// disk space that `spool` occupies.
     async fn upload_part(
         &self,
         history: History,
@@ -170,7 +171,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             while !spool.crowds_the_log(self.member.disk_room()) {
                 sleep(ROOM_CHECK_INTERVAL).await;
             }
-            let why = "aborted a base snapshot's upload, because the log needs the disk space";
+            let why = "aborted a base snapshot's upload, because the Raft log needs the disk space";
             Error::Unavailable(why.to_owned())
         };
         tokio::select! {

@@ -44,7 +44,7 @@ pub use spool::DiskRoom;
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum pause after a failed upload.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The time between two upkeep rounds, in upload intervals: 10 minutes by default.
+/// The time between two rounds of archive maintenance, in upload intervals: 10 minutes by default.
 const INTERVALS_PER_ROUND: u32 = 120;
 /// How often the whole history is listed per retention period: once a day by default.
 const WHOLE_LISTINGS_PER_RETENTION: u32 = 7;
@@ -63,7 +63,7 @@ pub trait Member {
     /// quorum.
     async fn catch_up(&self) -> bool;
 
-    /// The writer ids of the other members' data directories.
+    /// The ids under which the other members write to the archive.
     fn peers(&self) -> Vec<Writer>;
 
     /// Creates a temporary file on the member's disk. It has no name, so even a crash frees its
@@ -87,7 +87,8 @@ pub struct Settings {
     pub retention: Duration,
     /// The time between two verifications.
     pub verify_interval: Duration,
-    /// Maximum memory for a verification's copy of the store, or for the parts of a base snapshot.
+    /// Maximum memory for the copy of the store that verifying the archive builds. The same limit
+    /// applies to base snapshot parts that await upload.
     pub replay_bytes: u64,
 }
 
@@ -124,9 +125,9 @@ enum State {
     Observing,
     /// The member leads, and is looking for the history that matches its log.
     Resuming,
-    /// The member uploads segments. As the leader of `term`, it has verified that the archive's
-    /// last segment is part of its own log. It stays in this state for one interval after losing
-    /// leadership, for a final upload.
+    /// The member uploads log segments to the archive. As the leader of `term`, it has verified
+    /// that the archive's last segment is part of its own log. It stays in this state for one
+    /// upload interval after losing leadership, for a final upload.
     Shipping { term: u64, inspection: Inspection },
 }
 
@@ -142,7 +143,7 @@ pub struct Uploader<B, M> {
     /// The current role. Only [`play_role`](Self::play_role) changes the variant.
     state: RefCell<State>,
     base_needed: Notify,
-    /// The archive's known health. Status reports and the upkeep read it.
+    /// The archive's known health. Status reports and the periodic maintenance read it.
     health: RefCell<Health>,
 }
 
@@ -232,7 +233,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     /// Makes a linearizable read. Its start time becomes the lower bound for the commit time of all
-    /// entries that are not in the feed yet.
+    /// entries that this member has not applied yet.
     async fn confirm(&self) -> Result<(), Error> {
         let began_ms = self.feed.now_ms();
         if !self.member.catch_up().await {

@@ -36,13 +36,15 @@ pub(super) enum Job {
 pub(super) struct Verified {
     pub(super) at: Instant,
     pub(super) time_ms: u64,
-    /// Whether the objects were replayed. False if only their checksums were compared.
+    /// Whether the verification replayed the archived objects. False if only their checksums were
+    /// compared.
     pub(super) is_replayed: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// The first part of the newest base snapshot, if a replay from it reaches the last segment.
+    /// The first part of the newest base snapshot. It is set only if the segments after that
+    /// snapshot have no gap.
     pub(super) base: Option<Label>,
     pub(super) verified: Option<Verified>,
     pub(super) ranges: Vec<Range>,
@@ -61,8 +63,8 @@ impl Health {
         self.errors.contains_key(&job)
     }
 
-    /// Clears the errors of leader-only and follower-only jobs, which the new role would never
-    /// retry.
+    /// Called when the member gains or loses leadership. Clears the errors of the jobs that run
+    /// only in the previous role, because those jobs will not be retried.
     pub(super) fn change_role(&mut self) {
         self.errors.retain(|job, _| *job == Job::Upload);
     }
@@ -96,8 +98,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             _ => warn!(%error, "the archive needs attention. Clients are not affected"),
         }
         if matches!(error, Error::OtherKey(_) | Error::Shared(_)) {
-            // Count these errors as failed verifications: they cause no lag, so no other alert
-            // would fire.
+            // Count these errors as failed verifications: they cause no archive lag, so no other
+            // alert would fire.
             self.metrics.verification_failures.inc();
         }
         errors.insert(job, error);
@@ -127,7 +129,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let from = self.health.borrow().base;
         if from.is_some()
             && let (catalog, Some(newest)) = self.listed(history, from).await?
-            // Check `base` again, because a new gap may have cleared it during the listing.
+            // Read `health.base` again: it is cleared if the archive got a new gap during the
+            // listing.
             && let Some(base) = &mut self.health.borrow_mut().base
         {
             *base = newest;
@@ -136,7 +139,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         self.list_history(history).await
     }
 
-    /// Lists `history` from `from` on. Returns the catalog, and the new value for [`Health::base`].
+    /// Lists the objects of `history`, starting at `from`. Returns the catalog, and the new value
+    /// for [`Health::base`].
     async fn listed(
         &self,
         history: History,
@@ -171,8 +175,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    /// Lists the leader's new segments, and advances the tip to the last of them. Returns false if
-    /// they do not continue the known range.
+    /// Lists the leader's new segments, and records the last of them as the end of the archive.
+    /// Returns false if they do not continue the known restorable range.
     async fn follow_tip(&self) -> Result<bool, Error> {
         let Some(tip) = self.tip().filter(|_| self.health.borrow().base.is_some()) else {
             return Ok(false);
@@ -190,15 +194,16 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             end = name.label.end;
         }
         let Some(last) = names.last() else {
-            // No new segment has appeared. After three intervals of lag, search again: the leader
-            // may have begun another history.
+            // No new segment has appeared. After three upload intervals of lag, search the whole
+            // archive again: the leader may have begun another history.
             return Ok(self.report().lag_ms < 3 * self.settings.interval.as_millis() as u64);
         };
         self.see_upload(tip.history, *last);
         Ok(true)
     }
 
-    /// Finds the leader's history. Lists all of it if `is_due`, or if its end has changed.
+    /// Finds the archived history that the leader writes to. Lists all objects of that history if
+    /// `is_due`, or if its last segment has changed.
     async fn find_tip(&self, is_due: bool) -> Result<(), Error> {
         for history in self.archive.histories().await?.into_iter().rev() {
             let Some(last) = self.own_tail(history).await?.pop() else { continue };
@@ -218,9 +223,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// Records the leader's newest segment, and reports an error if this member lacks its
-    /// encryption key. A failover to this member would then change the archive's key, or stop the
-    /// uploads.
+    /// Records the leader's newest segment, and reports an error if this member lacks that
+    /// segment's encryption key. Without the key, a failover to this member would change the
+    /// archive's key, or stop the uploads.
     fn see_upload(&self, history: History, Name { label, key_id, .. }: Name) {
         self.set_tip(history, label);
         let has_key = self.archive.has_key(key_id);
@@ -237,8 +242,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     fn report(&self) -> ArchiveReport {
         let mut health = self.health.borrow_mut();
         let (head, confirmed_ms) = self.feed.head();
-        // Segments cannot be restored without a base snapshot, so they count as lag until there is
-        // one.
+        // Until a base snapshot exists, count even the uploaded segments as archive lag, because
+        // they cannot be restored.
         let tip = self.tip().filter(|_| health.base.is_some()).map(|tip| tip.label);
         let is_complete = tip.is_some_and(|tip| tip.end == head);
         let now_ms = self.feed.now_ms();

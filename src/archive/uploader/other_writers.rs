@@ -18,15 +18,15 @@ use crate::archive::format::name::{History, LOG, Name};
 use super::observe::Job;
 use super::{HEARTBEAT, Member, Uploader};
 
-/// The initial time between two listings of another history, in upload intervals. It doubles while
-/// that history gets no new segment.
+/// The initial time between two listings of another cluster's archived history, in upload
+/// intervals. It doubles while that history gets no new segment.
 const INTERVALS_PER_PROBE_MIN: u32 = 3;
 const INTERVALS_PER_PROBE_MAX: u32 = 2880;
-/// The time between two searches for new histories while this cluster has writes, in upload
-/// intervals.
+/// The number of upload intervals between two searches for other clusters' new histories in the
+/// archive. It applies while this cluster has writes.
 const INTERVALS_PER_SEARCH: u32 = 24;
-/// How often an overlap marker is written again, because a bucket lifecycle rule may delete old
-/// markers.
+/// How often the leader rewrites the marker which records that another cluster writes to this
+/// archive. A bucket lifecycle rule may delete old markers.
 const NOTE_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The polling state for another history in the same archive.

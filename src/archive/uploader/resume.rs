@@ -23,24 +23,24 @@ use super::{Member, State, Tip, Uploader};
 const TAIL_ENTRIES: u64 = 512;
 /// Maximum number of archived segments whose entries are compared with this member's log.
 const COMPARED_MAX: usize = 4;
-/// The next inspection waits for this multiple of the last inspection's duration. So inspections
-/// take at most about 5% of the leader's time.
+/// Two checks for other writers' segments are at least this many times the last check's duration
+/// apart. So the checks take at most about 5% of the leader's time.
 const PAUSE_PER_INSPECTION: u32 = 20;
-/// The time after which the next inspection is due, in upload intervals.
+/// The number of upload intervals between two checks for segments that other writers have added.
 const INTERVALS_PER_INSPECTION: u32 = 18;
 /// A cluster counts as idle after this many upload intervals without new entries. A copy of the
-/// cluster may continue the history during an idle period.
+/// cluster may append to the same archived history during an idle period.
 const IDLE_INTERVALS: u32 = 3;
 
 /// The state of the leader's periodic check for segments that other writers have added to its
 /// history.
 #[derive(Debug)]
 pub(super) struct Inspection {
-    /// The segments up to this index have been inspected.
+    /// The segments up to this index have been checked for uploads by other writers.
     index: u64,
-    /// The segments that this member has uploaded since the last inspection.
+    /// The segments that this member has uploaded since the last check for other writers.
     uploaded: Vec<Label>,
-    /// The start of the last inspection, and its duration.
+    /// The start and the duration of the last check for other writers' segments.
     last: (Instant, Duration),
     /// When this member last uploaded entries.
     written: Option<Instant>,
@@ -59,9 +59,10 @@ impl Inspection {
         }
     }
 
-    /// Whether an inspection is due: periodically, and before the first entries after an idle
-    /// period. A copy of the cluster can continue the history only while the original is idle,
-    /// because the copy must have the history's last entry.
+    /// Whether it is time to check for segments from other writers. The check runs periodically,
+    /// and before the first entries are uploaded after an idle period. Only during an idle period
+    /// can a copy of the cluster append to this history, because the copy must have the history's
+    /// last entry.
     fn is_due(&self, has_entries: bool, interval: Duration) -> bool {
         let (began, took) = self.last;
         let is_after_pause = self.written.is_none_or(|at| at.elapsed() > interval * IDLE_INTERVALS);
@@ -72,16 +73,16 @@ impl Inspection {
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    /// Finds the history to continue, or begins a new one. Sets the tip to its last segment, and
-    /// returns the tip.
+    /// Finds the archived history to continue, or begins a new one. Records and returns the last
+    /// segment of that history.
     pub(super) async fn resume(&self, may_continue: bool) -> Result<Tip, Error> {
         let histories = self.archive.histories().await?;
         for &history in histories.iter().rev().filter(|_| may_continue) {
             let tail = self.own_tail(history).await?;
             let Some(last) = tail.last() else { continue };
             self.check_encryption(history, *last)?;
-            // Catch up first, so that the feed has every entry of this cluster that the listing may
-            // contain.
+            // Catch up before comparing, so that this member has applied every entry that its
+            // cluster may have archived.
             self.confirm().await?;
             if self.agrees(history, &tail).await? {
                 debug!(%history, index = last.label.end.index, "continuing the archive");
@@ -92,11 +93,12 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             warn!(
                 %history,
                 revision = last.label.end.revision,
-                "the archive has writes that this cluster lacks, as after a start from older \
-                 volumes. That history is kept, and is not continued"
+                "the archive has writes that this cluster lacks, perhaps because the cluster was \
+                 started from older volumes. The archived history is kept, but this cluster will \
+                 not add to it"
             );
-            // Do not try older histories. They diverged too, even if the feed no longer has the
-            // entries that show it.
+            // Do not try older histories. They diverged too, even if the entries that would prove
+            // it have left the upload buffer.
             break;
         }
         // Refuse to begin an unencrypted history beside an encrypted one. The key file is easily
@@ -117,8 +119,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         if histories.iter().any(|other| other.cluster_id == history.cluster_id) {
             warn!(
                 %history,
-                "archiving into a new history, beside another with the same cluster id. If this \
-                 cluster has lost data, `raft-node archive list` shows what can be restored"
+                "archiving into a new history (a new folder of the archive), because this cluster \
+                 cannot continue the existing history that has its cluster id. If this cluster has \
+                 lost data, `raft-node archive list` shows what can be restored"
             );
         } else {
             info!(%history, "archiving into a new history");
@@ -144,14 +147,15 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             warn!(
                 archived = format!("{key_id:08x}"),
                 own = format!("{:08x}", self.archive.keys.current().0),
-                "this member lacks the archive's previous key, and now encrypts with its own. A \
-                 restore needs both keys: give all members the same RAFT_ARCHIVE_KEY_FILE"
+                "this member lacks the archive's previous encryption key, and now encrypts with \
+                 its own key. A restore needs both keys: give all members the same \
+                 RAFT_ARCHIVE_KEY_FILE"
             );
         }
     }
 
     /// Whether another writer has added segments to `history` that conflict with this member's log.
-    /// Checks only if an inspection is due. `has_entries` is whether the next upload contains
+    /// Checks only if the periodic check is due. `has_entries` is whether the next upload contains
     /// entries.
     pub(super) async fn is_taken_over(
         &self,
@@ -208,13 +212,15 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     /// Whether the segments in `tail` match this member's log. Only entries that are still in the
-    /// feed can be compared.
+    /// upload buffer can be compared.
     async fn agrees(&self, history: History, tail: &[Name]) -> Result<bool, Error> {
         mutate!(RollbackArchivedOver => return Ok(true));
         let end = tail[tail.len() - 1].label.end;
         let Some(local) = self.feed.read(end.index) else {
-            // If the archive ends after the feed, it has entries that this cluster lacks. If it
-            // ends before the feed, only the order of terms and revisions can be checked.
+            // The archive's last entry is not in this member's upload buffer. If that entry is
+            // newer than the buffer, the archive has entries that this cluster lacks, so the two
+            // disagree. If it is older, only check that its term and revision are not higher than
+            // those at the buffer's start.
             let start = self.feed.start();
             let is_behind = end.index < start.index;
             return Ok(is_behind && end.term <= start.term && end.revision <= start.revision);
@@ -226,8 +232,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             let from = name.label.previous_index().max(self.feed.start().index);
             let Some(local) = self.feed.read(from) else { break };
             let archived = match self.archive.segment(history, *name).await {
-                // Skip an unreadable segment. The upkeep detects it too, and writes a new base
-                // snapshot.
+                // Skip an unreadable segment. The archive's periodic verification detects the
+                // damage too, and writes a new base snapshot.
                 Err(error) if error.is_unreadable_object() => continue,
                 archived => archived?,
             };

@@ -1,4 +1,4 @@
-//! Uploads the feed as segments (log shipping).
+//! Uploads the buffered log entries to the archive as segments (log shipping).
 
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
@@ -46,7 +46,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         while let Some((Tip { history, label: tip, .. }, term)) =
             self.tip().zip(self.shipping_term())
         {
-            // Compare the times in both directions, because a wrong clock may have given the last
+            // Use the absolute time difference, because a wrong clock may have given the last
             // segment a future timestamp.
             let is_heartbeat_due = confirmed_ms.abs_diff(tip.time_ms) >= heartbeat_ms
                 && (confirmed_ms > tip.time_ms || is_fresh);
@@ -66,8 +66,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 self.skip_to_head(history).await?;
                 warn!(
                     after_revision = tip.end.revision,
-                    "the archive has a gap: the entries after this revision left memory before \
-                     they could be uploaded. A new base snapshot will be written"
+                    "the archive has a gap: the entries after this revision were dropped from the \
+                     upload buffer before they could be uploaded. A new base snapshot will be \
+                     written"
                 );
                 self.base_needed.notify_one();
                 break;
@@ -77,8 +78,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             }
             let last_ms = segment.records.last().map_or(0, ArchivedEntry::earliest_ms);
             let is_last = segment.end().index >= head.index;
-            // Use the confirmed time only for the segment that reaches the newest entry, because a
-            // segment's timestamp guarantees that the archive has every earlier write.
+            // A segment's timestamp guarantees that the archive has every earlier write. So only
+            // the segment with the newest entry may use `confirmed_ms`, the time of the last
+            // linearizable read.
             let time_ms = if is_last { last_ms.max(confirmed_ms) } else { last_ms };
             self.upload(history, segment, time_ms).await?;
             if is_last {
@@ -88,11 +90,11 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(Shipped::All)
     }
 
-    /// Continues `history` at the newest entry, by uploading an empty segment. The entries after it
-    /// cannot be restored until a base snapshot is written.
+    /// Makes `history` skip ahead to this member's newest entry, by uploading an empty segment at
+    /// that position. Later entries cannot be restored until a base snapshot is written.
     pub(super) async fn skip_to_head(&self, history: History) -> Result<(), Error> {
-        // Refresh the confirmed time, because a stale timestamp would look like a clock that was
-        // set back.
+        // Get a fresh timestamp for the segment with a linearizable read, because a stale timestamp
+        // would look like a clock that was set back.
         self.confirm().await?;
         let (head, confirmed_ms) = self.feed.head();
         let segment = Segment { previous: Link::of_snapshot(head), records: Vec::new() };
@@ -101,8 +103,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// Uploads a segment, and advances the tip only after the bucket has acknowledged it. So after
-    /// a failure, the next segment begins at the same entry and leaves no gap.
+    /// Uploads a segment, and records it as the end of the archive only after the bucket has
+    /// acknowledged it. So after a failure, the next segment begins at the same entry and leaves no
+    /// gap.
     async fn upload(&self, history: History, segment: Segment, time_ms: u64) -> Result<(), Error> {
         let writer = self.settings.writer;
         let count = segment.records.len() as u32;
@@ -120,9 +123,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 }
 
-/// Reduces the uncertainty of an entry's commit time, given that the commit was after
-/// `archived_ms`. The time is exact for entries of `leader_term`, because a leader applies them as
-/// it commits them.
+/// Narrows the range in which an entry's commit time lies, given that the commit was after
+/// `archived_ms`. Entries of `leader_term` get an exact time, because this member was their leader
+/// and applied them as soon as they were committed.
 fn narrow_time(record: &mut ArchivedEntry, leader_term: u64, archived_ms: u64) {
     let uncertainty_ms = record.uncertainty_ms.min(record.applied_ms.abs_diff(archived_ms));
     let is_exact = record.term == leader_term || uncertainty_ms <= EXACT_MS;

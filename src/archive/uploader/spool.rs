@@ -35,7 +35,8 @@ impl Spool {
         Self { file, file_bytes: 0, on_disk, in_memory, memory_bytes_max }
     }
 
-    /// Adds a part. Gives the part back to the caller if neither disk nor memory has room.
+    /// Buffers a part of a base snapshot. Gives the part back to the caller if neither disk nor
+    /// memory has room.
     pub(super) fn push(&mut self, name: Name, part: Bytes, room: DiskRoom) -> Option<Bytes> {
         let (offset, part_bytes) = (self.file_bytes, part.len() as u64);
         let has_room = room.free_bytes >= room.reserve_bytes.saturating_add(part_bytes);
@@ -54,8 +55,8 @@ impl Spool {
         None
     }
 
-    /// Removes and returns the next part. Parts on disk come first, and the file is freed after the
-    /// last of them.
+    /// Removes and returns the next buffered part of the base snapshot. Parts on disk come first,
+    /// and the file is freed after the last of them.
     pub(super) fn pop(&mut self) -> io::Result<Option<(Name, Bytes)>> {
         let Some(((name, offset), file)) = self.on_disk.pop_front().zip(self.file.as_ref()) else {
             return Ok(self.in_memory.pop_front());
@@ -68,8 +69,9 @@ impl Spool {
         Ok(Some((name, part.into())))
     }
 
-    /// Whether the log needs the disk space of the spool file. The threshold is half the reserve,
-    /// so that a spool that has just filled the disk up to the reserve is not aborted at once.
+    /// Whether the Raft log needs the disk space that the buffered snapshot parts occupy. This is
+    /// true once less than half of the reserved space is free. With the full reserve as the
+    /// threshold, an upload that had just used all permitted space would be aborted at once.
     pub(super) fn crowds_the_log(&self, room: DiskRoom) -> bool {
         !self.on_disk.is_empty() && room.free_bytes < room.reserve_bytes / 2
     }
@@ -83,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_fill_the_spare_disk_and_then_the_memory_budget() {
+    fn snapshot_parts_are_buffered_in_memory_when_the_disk_has_no_room() {
         let room = |free_bytes| DiskRoom { free_bytes, reserve_bytes: 100 };
         let part = |count: u32| {
             let (end, writer) = (Point::default(), Writer(1));

@@ -22,22 +22,23 @@ use super::{Member, Uploader};
 /// The delay before a new leader's first verification, in upload intervals. It avoids extra load
 /// right after a failover.
 const INTERVALS_BEFORE_VERIFYING: u32 = 12;
-/// While uploads fail, expired objects are deleted at least once in this many rounds, because the
-/// archive may be full.
+/// While uploads fail, expired objects are deleted at least once in this many maintenance rounds,
+/// because the archive may be full.
 const ROUNDS_PER_EARLY_CLEANUP: u32 = 6;
 /// If two consecutive segment timestamps are more than this many heartbeat intervals apart,
 /// retention does not count the difference as elapsed time.
 const HEARTBEATS_PER_STEP_MAX: u32 = 3;
 const CONCURRENT_DELETIONS: usize = 16;
 
-/// The due times of the jobs that do not run in every round.
+/// The due times of the archive's maintenance jobs that do not run in every round.
 struct Schedule {
     /// Whether this leader has listed the whole history yet.
     has_listed: bool,
     verification: Instant,
-    /// If uploads fail, verification and deletion are brought forward to this time.
+    /// If uploads fail, the archive is verified and its expired objects are deleted no later than
+    /// this time.
     early_cleanup: Instant,
-    /// The first verification after this time also deletes the expired objects.
+    /// The first verification of the archive after this time also deletes the expired objects.
     expiry: Instant,
 }
 
@@ -79,8 +80,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             self.list_history(history).await?
         };
         schedule.has_listed = true;
-        // Do not return early on an error: a full archive refuses this write, and needs the
-        // deletion below.
+        // Continue even if this write fails. The archive may be full, and then only the deletion of
+        // expired objects below makes room.
         let written = self.write_state(catalog).await;
         if written.is_err() {
             schedule.verification = schedule.verification.min(schedule.early_cleanup);
