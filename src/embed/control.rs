@@ -1,5 +1,5 @@
-//! The queries and faults that concern the whole cluster. They need no exclusive access, so they
-//! work while another thread stops or starts a member.
+//! Queries and fault injection for the whole embedded cluster. These functions need no exclusive
+//! access, so they work while another thread stops or starts a member.
 
 use std::time::{Duration, Instant};
 use std::{io, thread};
