@@ -33,17 +33,17 @@ pub fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
 
 /// Verifies the checksum in `bytes`, and decodes the message.
 pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
-    let length = bytes.len().checked_sub(SEAL_BYTES).ok_or("a message without its checksum")?;
+    let length = bytes.len().checked_sub(SEAL_BYTES).ok_or("the message has no checksum")?;
     let mut seal = bytes.split_off(length);
     let (tag, sum) = (seal.get_u8(), seal.get_u32_le());
     let mut has_tag = tag == TAG;
     let mut is_intact = sum == crc32c::crc32c(&bytes);
     mutate!(ChecksumUnchecked => (has_tag, is_intact) = (true, true));
     if !has_tag {
-        return Err("a message without its checksum".to_owned());
+        return Err("the message has no checksum".to_owned());
     }
     if !is_intact {
-        return Err("a message with a wrong checksum".to_owned());
+        return Err("the message has a wrong checksum".to_owned());
     }
     M::decode(bytes).map_err(|error| error.to_string())
 }

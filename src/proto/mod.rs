@@ -57,7 +57,8 @@ pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
 }
 
-/// The metadata key in a `ReportReply` for the member's conditions, as JSON.
+/// The metadata key in a `ReportReply` for the member's conditions (health facts such as free disk
+/// space), as JSON.
 pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
 
 /// The metadata key in a `JoinRequest` for the node's quota and memory limit, as JSON.
