@@ -46,7 +46,7 @@ macro_rules! instruments {
 }
 
 instruments! {
-    /// A rare path that a run should reach.
+    /// A rare code path that a test run should reach.
     Mark {
         // The Raft core.
         CandidateRefusedByLease = "a member with a live leader refused a candidate",
@@ -137,7 +137,8 @@ instruments! {
 instruments! {
     /// A deliberate bug. Add new variants at the end, because the discriminants are public.
     Mutant {
-        // The Raft core: first elections, then replication and commitment.
+        // Bugs in the Raft core. Those in elections are listed before those in replication and
+        // commitment.
         VoteBlind = "a vote is granted to a candidate whose log is not up to date (§5.4.1)",
         VoteTwice = "a second candidate of the term gets a vote",
         VoteUnsaved = "a vote is not written to disk",
@@ -290,7 +291,7 @@ instruments! {
         ElectionsNotBackedOff = "a candidate does not back off after unanswered elections",
         SlowTakenForHung = "a leader gives up leadership although all disks are as slow as its own",
 
-        // Starts on empty, old and cloned directories.
+        // Bugs that show when a member starts on an empty, outdated or cloned data directory.
         ConfiguredUnasked = "a member surveys only the addresses in its log",
         DisconnectionUnsurveyed = "the survey stays slow after a connection has ended",
         PeerNewsIgnored = "the survey stays slow after the report of a caller has changed",
@@ -377,14 +378,15 @@ instruments! {
         SmallMemberSilent = "a member beyond its quota raises no alarm before it refuses a write",
         AlarmClearedByLargerMember = "a leader clears another member's alarm by its own quota",
 
-        // Recovery steps that an operator takes on the advice of a member's messages.
+        // Bugs in the recovery steps that a member's messages advise the operator to take.
         RevertedCopyDisplaces = "a reverted member stops the cluster that it has left",
         SuccessorUnheard = "empty members form their old cluster although its successor calls them",
         RevisionsReused = "a forced cluster continues with the survivor's revision",
         EmptyEtcdAllowed = "etcd may start empty beside the data of a cluster that began empty",
         ForeignVolumeServed = "a pod starts on a volume from another namespace",
 
-        // Forced starts, restores and replacements must take effect exactly once.
+        // Bugs in forced starts, restores and replacements, each of which must take effect exactly
+        // once.
         ForceNotReplicated = "only the forced member knows which cluster it has left",
         SuccessorUnasked = "a member is forced although it reaches a successor of its cluster",
         ForceCodeReusable = "the code of a force also works on an older copy of the directory",
