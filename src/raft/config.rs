@@ -37,22 +37,24 @@ pub struct Config {
     /// entries are applied, a proposal of any size is accepted. Entries count until they are
     /// applied, so a slow disk or state machine also gives clients backpressure.
     pub uncommitted_bytes_max: usize,
-    /// Maximum number of reads waiting for their index, here and on behalf of followers.
+    /// Maximum number of reads that may wait for a read index, including reads forwarded by
+    /// followers.
     pub reads_pending_max: usize,
     /// Maximum bytes of committed entries in one `Ready`, unless a single entry is larger. The
     /// state machine gets no more entries while it still has this many bytes to apply.
     pub ready_bytes_max: usize,
     /// The configured addresses of the initial members. A membership change adds them to the log.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Addresses that replace those in the log. A member listed here or in `addresses` is an
-    /// accepted sender, even if the log does not list it (see `standing`).
+    /// Addresses that replace those in the log. A member listed here or in `addresses` is accepted
+    /// as part of the cluster, even if the log does not list it (see `standing`).
     pub address_overrides: BTreeMap<NodeId, String>,
     /// The seed of this node's random numbers.
     pub seed: u64,
 }
 
 impl Config {
-    /// Panics if the settings contradict each other: the caller has validated them.
+    /// Panics if the settings contradict each other. That would be a bug, because the caller must
+    /// validate them first.
     pub(super) fn assert_sound(&self) {
         assert!(self.heartbeat_ticks >= 1, "heartbeat_ticks must be positive");
         assert!(

@@ -18,13 +18,14 @@ pub struct ForwardedRequests {
     /// For each origin, the highest sequence number of a membership change that was handled.
     /// Changes are tracked separately because they travel in separate messages.
     changes: BTreeMap<NodeId, u64>,
-    /// Whether the record covers the whole term. False after a restart within the term.
+    /// Whether this record of forwarded requests covers the whole term. False after a restart
+    /// within the term.
     complete: bool,
 }
 
 impl ForwardedRequests {
-    /// An empty record that is marked incomplete, since this member may have led the term before it
-    /// restarted.
+    /// An empty record for use after a restart. It is marked incomplete, because this member may
+    /// have handled forwarded requests as leader of the same term before the restart.
     ///
     /// Example: leader 1 commits a proposal from member 2, restarts as a follower, and receives a
     /// duplicate. A refusal would wrongly promise member 2 that the proposal had no effect.
@@ -34,17 +35,20 @@ impl ForwardedRequests {
         Self { proposals: BTreeMap::new(), changes: BTreeMap::new(), complete }
     }
 
-    /// An empty, complete record for a new term.
+    /// An empty record for a new term. It is marked as covering the whole term, since no request
+    /// has been handled in that term yet.
     pub fn in_new_term() -> Self {
         Self { complete: true, ..Self::after_restart() }
     }
 
-    /// Whether every request that was handled in this term is known.
+    /// Whether this record covers all forwarded requests of the current term. False after a restart
+    /// within the term.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
-    /// Forgets a member whose request numbers restart.
+    /// Forgets the requests seen from `origin`. Called when that member starts numbering its
+    /// requests from the beginning again.
     pub fn forget(&mut self, origin: NodeId) {
         self.proposals.remove(&origin);
         self.changes.remove(&origin);

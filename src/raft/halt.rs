@@ -16,7 +16,7 @@ use crate::testpoints::mutate;
 use super::node::{Halt, RaftNode};
 use super::types::{Entry, Index};
 
-/// The number of consecutive campaigns that a halted member skips.
+/// How many times in a row a member declines to campaign while its state machine is halted.
 const CAMPAIGNS_SKIPPED_MAX: u32 = 4;
 
 impl RaftNode {
@@ -39,7 +39,7 @@ impl RaftNode {
         self.halt = self.halt.filter(|halt| halt.before > index);
     }
 
-    /// Whether this member skips the campaign that is due.
+    /// Whether this member skips the campaign that is due, because its state machine has halted.
     pub(super) fn skips_campaign(&mut self) -> bool {
         let Some(halt) = &mut self.halt else { return false };
         let skips = halt.campaigns_skipped < CAMPAIGNS_SKIPPED_MAX;

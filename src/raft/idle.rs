@@ -12,9 +12,9 @@ use super::types::NodeId;
 impl RaftNode {
     /// How many of the next ticks have no effect, provided that no other input arrives.
     ///
-    /// The result is at most one heartbeat interval. If the process is paused while it sleeps, no
-    /// more than that is wrongly counted as silence of its peers. A follower that receives
-    /// heartbeats on time wakes once per heartbeat.
+    /// The result is at most one heartbeat interval. So if the process is suspended while it sleeps
+    /// through these ticks, at most one interval is mistaken for silence of its peers. A follower
+    /// that receives heartbeats on time wakes once per heartbeat.
     pub fn idle_ticks(&self) -> u32 {
         let ticks = match &self.role {
             RoleState::Follower(follower) => idle_ticks_of_follower(follower),
@@ -35,8 +35,8 @@ impl RaftNode {
             && !config.is_joint()
             && config.is_member(self.config.id)
             && leader.peers.iter().all(is_peer_idle);
-        // Wake in time for CheckQuorum. Use the configured timeout: the failure detector may have
-        // lengthened it, but that extension can decay during the sleep.
+        // Wake in time for CheckQuorum. Use the configured election timeout rather than the one
+        // lengthened by the failure detector, which can shrink during the sleep.
         let silence = self.quorum_contact_ticks().unwrap_or(u32::MAX);
         let to_silence = self.config.election_ticks_max.saturating_sub(silence);
         let to_heartbeat =

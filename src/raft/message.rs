@@ -31,7 +31,8 @@ pub enum Body {
         /// A pre-vote, which changes no state.
         pre_vote: bool,
         /// Whether the leader ordered this campaign (thesis §3.10). Members then consider the
-        /// request despite a live leader, provided that a heartbeat named the candidate.
+        /// request despite a live leader, provided that a heartbeat named the candidate as the
+        /// target of the leadership transfer.
         transfer: bool,
     },
     /// Replies to `RequestVote`.
@@ -58,19 +59,22 @@ pub enum Body {
     },
     /// Rejects an `Append` because the follower does not hold its `prev` entry.
     Rejected {
-        /// The index of that `prev`, by which the leader recognises a stale rejection.
+        /// The index of the rejected append's `prev` entry. The leader uses it to recognise a stale
+        /// rejection.
         prev: Index,
         /// The follower's last entry that could still match: neither its index nor its term exceeds
-        /// that of `prev`. It lets the leader skip a whole term per probe.
+        /// that of `prev`. The hint lets the leader skip a whole term per probe.
         hint: EntryId,
     },
     /// Prevents elections, and confirms leadership for reads (thesis §6.4).
     Heartbeat {
-        /// The leader's commit index, at most what the receiver is known to hold.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: Index,
-        /// The number of the leader's latest read round. It only increases within a term.
+        /// The number of the leader's latest ReadIndex heartbeat round. It only increases within a
+        /// term.
         round: u64,
-        /// The target of the leader's transfer: it may campaign although the leader is alive.
+        /// The target of a leadership transfer. That member may campaign although the leader is
+        /// alive.
         successor: Option<NodeId>,
     },
     /// Replies to `Heartbeat`, with its `round`.
@@ -130,7 +134,7 @@ pub enum Body {
     },
 }
 
-/// Why a request was refused. It has had, and will have, no effect.
+/// Why a request was refused. A refused request never takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// This member does not lead, and knows no leader to forward the request to.
@@ -139,6 +143,6 @@ pub enum Refusal {
     Transferring,
     /// Too many bytes of entries are unapplied, or too many reads are pending.
     Busy,
-    /// The membership change is not possible, or not now.
+    /// The membership change is invalid, or cannot be made at the moment.
     Change(ChangeError),
 }

@@ -51,8 +51,8 @@ pub struct RaftNode {
     pub(super) config: Config,
     pub(super) term: Term,
     pub(super) vote: Option<NodeId>,
-    /// The leader of this term, if known. It stays when contact is lost: a term has only one
-    /// leader.
+    /// The leader of this term, if known. The value is kept when contact with the leader is lost,
+    /// because a term has only one leader.
     pub(super) term_leader: Option<NodeId>,
     pub(super) role: RoleState,
     pub(super) detector: Detector,
@@ -81,8 +81,8 @@ pub struct RaftNode {
     pub(super) rng: Rng,
 }
 
-/// The state for accepting senders that this member's log does not list yet: the ids that known
-/// members have confirmed, and a rate limit for asking them (see `standing`).
+/// Tracks the members that this member's log does not list yet (see `standing`). Holds the ids
+/// learned from peers' member lists, and a rate limit for requesting those lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Standing {
     pub(super) confirmed: BTreeSet<NodeId>,
@@ -104,11 +104,11 @@ pub struct Halt {
 pub struct DiskCursor {
     /// The latest batch that was given to the caller to write.
     pub(super) issued: PersistSeq,
-    /// The latest batch that is durable.
+    /// The latest disk write batch that is durable.
     pub(super) done: PersistSeq,
     /// Whether the term or the vote has changed since the latest batch was issued.
     pub(super) dirty: bool,
-    /// The batch with the present term and vote, unless `dirty`.
+    /// The disk batch that contains the current term and vote. Outdated while `dirty` is set.
     pub(super) hard_state_in: PersistSeq,
 }
 

@@ -13,7 +13,7 @@ pub struct Claim {
     pub id: NodeId,
     /// The data directory that the peer claims to have, if any.
     pub directory: Option<DirectoryId>,
-    /// Whether `id` is a member that this one dials.
+    /// Whether `id` is one of the members to which the local member connects.
     pub is_member: bool,
     /// Whether the peer's identity is proven by something other than its directory id: a
     /// certificate, the cluster secret, or its address.
@@ -28,12 +28,13 @@ pub enum ClaimCheck {
     /// The claimed id is not known here, so the claim cannot be checked. The Raft core decides
     /// which of the peer's messages to accept.
     Unknown,
-    /// `id` is a member, but this directory is not recorded, and there is no other evidence.
+    /// The claimed id belongs to a member, but the peer's data directory is not recorded here, and
+    /// nothing else proves the peer's identity.
     Unproven,
     /// A different data directory is recorded for the claimed member.
     Other,
-    /// The claim is valid, but the local disk is too full to record the directory. The peer may
-    /// retry.
+    /// The peer's identity is valid, but the local disk is too full to record the id of its data
+    /// directory. The peer may retry.
     Unrecorded,
 }
 
@@ -47,15 +48,15 @@ impl ClaimCheck {
     }
 }
 
-/// Why the cluster rejects a member permanently. If there are several reasons, the first in this
-/// order counts.
+/// Why the cluster rejects a member permanently. If several reasons apply, the variant that is
+/// declared first takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerRejection {
     /// The member was removed from the cluster.
     Removed,
     /// The cluster lost its majority, and continues as a new cluster without this member.
     ClusterLeft,
-    /// The member's id belongs to another data directory.
+    /// The cluster has recorded a different data directory for this member id.
     OtherDirectory,
     /// The member's directory is empty, but the cluster has held data since it got its current
     /// cluster id. So the member has lost its data.

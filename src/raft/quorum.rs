@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_value_is_reached_by_a_majority() {
+    fn quorum_index_is_the_highest_that_a_majority_has_reached() {
         // Each row: voters, outgoing voters, match indexes of members 1 to 6, expected result.
         type Row<'a> = (&'a [u64], &'a [u64], [u64; 6], Option<u64>);
         let table: &[Row<'_>] = &[

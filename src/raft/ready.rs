@@ -26,7 +26,8 @@ pub struct Ready {
     pub persist: Option<Persist>,
     /// Entries to apply, in order. They are committed, and durable on this member.
     pub committed: Vec<Entry>,
-    /// Reads of this member that may be served once `index` is applied.
+    /// This member's reads that have received a read index. Each may be served once its index is
+    /// applied.
     pub reads: Vec<ReadState>,
     /// This member's refused proposals, reads and membership changes. They will have no effect.
     pub refused: Vec<(RequestId, Refusal)>,
@@ -77,7 +78,7 @@ pub struct Persist {
 pub struct ReadState {
     /// The id of the read request.
     pub id: RequestId,
-    /// The read may be served once this is applied.
+    /// The read may be served once the state machine has applied this index.
     pub index: Index,
 }
 

@@ -5,8 +5,9 @@
 
 use std::hash::{Hash, Hasher};
 
-/// The generator. Its state is not part of a node's hash: a model checker tries every timeout, and
-/// must not distinguish states by future random numbers.
+/// A node's random number generator. Its state is left out of the node's hash: the model checker
+/// tries every timeout anyway, so nodes that differ only in future random numbers must count as
+/// equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rng {
     state: u64,
@@ -48,7 +49,7 @@ mod tests {
     use super::Rng;
 
     #[test]
-    fn draws_stay_in_range_and_reach_both_ends() {
+    fn random_numbers_cover_exactly_the_inclusive_range() {
         let mut rng = Rng::new(7, 1);
         let draws: Vec<u32> = (0..1000).map(|_| rng.between(3, 6)).collect();
         assert!(draws.iter().all(|draw| (3..=6).contains(draw)));
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_depends_only_on_seed_and_salt() {
+    fn random_sequence_depends_only_on_seed_and_salt() {
         let stream = |seed, salt| {
             let mut rng = Rng::new(seed, salt);
             [rng.draw(), rng.draw(), rng.draw()]

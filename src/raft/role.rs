@@ -13,7 +13,7 @@ use super::types::{Index, NodeId, RequestId};
 pub enum RoleState {
     /// Follows a leader, or waits for one.
     Follower(Follower),
-    /// Collects pre-votes, in its old term.
+    /// Collects pre-votes, without raising its term.
     PreCandidate(Candidacy),
     /// Collects votes, in a new term.
     Candidate(Candidacy),
@@ -92,12 +92,13 @@ pub struct Follower {
     pub(super) campaign_in_ticks: Option<u32>,
     /// Whether the connection to the leader has broken since the leader's last message.
     pub(super) link_lost: bool,
-    /// The index to acknowledge once it is durable. The log matches the leader's up to it.
+    /// The index up to which this log matches the leader's. It is acknowledged once those entries
+    /// are durable.
     pub(super) pending_ack: Option<Index>,
-    /// The highest index that was acknowledged to this leader, or was already durable when this
-    /// member began to follow it.
+    /// The highest index that this member has acknowledged to its current leader. It starts at the
+    /// index that was durable when the member began to follow that leader.
     pub(super) confirmed: Index,
-    /// The target of the leader's transfer, as of its last heartbeat.
+    /// The target of a leadership transfer, as announced in the leader's last heartbeat.
     pub(super) successor: Option<NodeId>,
     /// This member's reads that were forwarded to the leader.
     pub(super) reads: ForwardedReads,
@@ -164,7 +165,7 @@ pub struct Leader {
     pub(super) heartbeat_elapsed_ticks: u32,
     pub(super) reads: ReadRounds,
     pub(super) transfer: Option<Transfer>,
-    /// Targets of transfers that did not succeed within an election timeout.
+    /// Targets of leadership transfers that did not succeed within an election timeout.
     pub(super) targets_failed: BTreeSet<NodeId>,
 }
 
@@ -191,7 +192,8 @@ impl Leader {
         due
     }
 
-    /// Accepts a read, if the limit allows it and no transfer is in progress.
+    /// Queues a linearizable read, unless `pending_max` reads are waiting or a leadership transfer
+    /// is in progress.
     pub fn admit_read(&mut self, id: RequestId, pending_max: usize) -> Result<(), Refusal> {
         if self.transfer.is_some() {
             Err(Refusal::Transferring)
@@ -205,12 +207,12 @@ impl Leader {
         }
     }
 
-    /// The latest read round that `peer` confirmed.
+    /// The latest ReadIndex heartbeat round that `peer` confirmed.
     pub fn round_confirmed(&self, peer: NodeId) -> u64 {
         self.peers.get(&peer).map_or(0, |progress| progress.round_confirmed)
     }
 
-    /// The member that was ordered to campaign.
+    /// The target of the leadership transfer, once `TimeoutNow` has been sent to it.
     pub fn successor(&self) -> Option<NodeId> {
         self.transfer.as_ref().filter(|transfer| transfer.ordered).map(|transfer| transfer.target)
     }

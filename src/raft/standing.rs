@@ -32,20 +32,21 @@ use super::message::Body;
 use super::node::RaftNode;
 use super::types::{Index, NodeId, Term};
 
-/// The most by which one message can raise the term. Exhausting the valid terms thus takes millions
-/// of messages. A member that really lags by more (two years at a thousand elections per second)
-/// catches up over several messages.
+/// The maximum amount by which one message can raise the term. Exhausting the valid terms thus
+/// takes millions of messages. A member that really lags by more (two years at a thousand elections
+/// per second) catches up over several messages.
 pub(super) const TERM_STEP_MAX: u64 = 1 << 36;
 
-/// The most by which one snapshot can advance the log. It equals eight years of writes at a million
-/// entries per second.
+/// The maximum number of entries by which a received snapshot may be ahead of the log. It equals
+/// eight years of writes at a million entries per second.
 const INDEX_STEP_MAX: u64 = 1 << 48;
 
 /// Maximum number of senders that are accepted only because another member listed them.
 const CONFIRMED_MAX: usize = 256;
 
 impl RaftNode {
-    /// Whether `id` is an accepted sender, which this member may follow or vote for.
+    /// Whether `id` is known to belong to the cluster, so that this member may follow it or vote
+    /// for it.
     ///
     /// Example: host 9, which no member knows, sends member 1 a snapshot in a high term. Without
     /// this check, that snapshot would replace member 1's data.
@@ -79,7 +80,8 @@ impl RaftNode {
         accepted
     }
 
-    /// Requests the list of members, which may confirm an unknown sender.
+    /// Asks the peers for their member lists, to find out whether an unknown sender belongs to the
+    /// cluster.
     pub(super) fn ask_for_members(&mut self) {
         mark(Mark::UnknownSenderIgnored);
         if self.standing.rest_ticks > 0 {
@@ -102,14 +104,16 @@ impl RaftNode {
         self.send(from, Body::Members { ids });
     }
 
-    /// Confirms the members that `from` lists, provided that `from` is an accepted sender itself.
+    /// Handles a peer's member list: accepts the listed ids as members, provided that the sender is
+    /// itself known to belong to the cluster.
     pub(super) fn handle_members(&mut self, from: NodeId, ids: Vec<NodeId>) {
         if self.has_standing(from) {
             self.confirm_members(ids);
         }
     }
 
-    /// Makes `ids` accepted senders. They are members in a configuration that this log lacks.
+    /// Accepts `ids` as members, so that this member may follow them or vote for them. The ids come
+    /// from a configuration that is not in the local log.
     pub fn confirm_members(&mut self, ids: Vec<NodeId>) {
         let own_id = self.config.id;
         let unknown = |id: &NodeId| *id != own_id && !self.membership.has_named(*id);
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn new_node_follows_its_join_targets() {
+    fn new_node_accepts_a_configured_member_as_leader() {
         let mut node = blank(&[1, 2]);
         receive(&mut node, 2, 5, heartbeat());
         assert_eq!((node.term(), node.leader()), (Term(5), Some(id(2))));
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmed_ids_are_bounded() {
+    fn number_of_member_ids_learned_from_peers_is_bounded() {
         let mut node = blank(&[1]);
         for from in 0..50 {
             let ids = (0..100).map(|nth| id(100 + 100 * from + nth)).collect();

@@ -39,7 +39,7 @@ pub struct Status {
     pub config: Configuration,
     /// The target of a leadership transfer in progress.
     pub transferring_to: Option<NodeId>,
-    /// Reads waiting here for their index.
+    /// The number of reads on this member that are waiting for a read index.
     pub reads_pending: usize,
     /// Leader only: for how many ticks no quorum was heard from.
     pub last_quorum_contact_ticks: Option<u32>,
@@ -155,7 +155,8 @@ impl RaftNode {
         self.membership.current()
     }
 
-    /// The index of the membership in force. 0 if it precedes the log in memory.
+    /// The log index of the current configuration entry, or 0 if that entry is not in the in-memory
+    /// log.
     pub fn membership_since(&self) -> Index {
         self.membership.since()
     }

@@ -71,8 +71,9 @@ impl RaftNode {
                 self.send(from, Body::Vote { granted: false, pre_vote });
             }
             Body::Removed { .. } => self.handle_removed(from),
-            // Send a refusal that lists no request and only carries the term. This member no longer
-            // knows whether it appended these requests in the earlier term.
+            // Tell the sender the current term, by a `Refused` message with an empty list. The
+            // requests themselves must not be refused, because this member may have appended them
+            // in the earlier term.
             Body::Propose { .. } | Body::Change { .. } => {
                 self.send(from, Body::Refused { ids: Vec::new(), why: Refusal::NotLeader });
             }
@@ -82,7 +83,7 @@ impl RaftNode {
             // The list of members does not depend on terms.
             Body::AskMembers => self.handle_ask_members(from),
             Body::Members { ids } => self.handle_members(from, ids),
-            // A refusal is valid in every later term.
+            // Accept a refusal even from an earlier term, because a refused request stays refused.
             Body::Refused { ids, why } if self.membership.contains(from) => {
                 self.handle_refused(ids, why);
             }
@@ -101,8 +102,8 @@ impl RaftNode {
     fn handle_higher_term(&mut self, message: &Message) -> bool {
         let from = message.from;
         let follow = match &message.body {
-            // Follow a leader only if it is an accepted sender. An unknown leader may have joined
-            // recently, so `may_claim_to_lead` asks the other members about it.
+            // Follow a leader only if it is known to belong to the cluster. An unknown leader may
+            // have joined recently, so `may_claim_to_lead` asks the other members about it.
             Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
                 if !self.may_claim_to_lead(from) {
                     return false;
@@ -164,7 +165,8 @@ impl RaftNode {
         true
     }
 
-    /// Handles a message of this term, or one whose handler checks the term.
+    /// Passes `message` to the handler for its kind. The message must be of the current term,
+    /// unless that handler checks the term itself.
     fn dispatch(&mut self, message: Message) {
         let Message { from, to: _, term, body } = message;
         match body {

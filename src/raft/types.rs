@@ -8,8 +8,9 @@ use bytes::Bytes;
 
 use crate::testpoints::mutate;
 
-/// The largest term and index. A cluster would reach it after 100 000 years, at a million elections
-/// per second; `standing` keeps a hostile host from reaching it earlier.
+/// The maximum value of a term or an index. At a million elections per second, a cluster would
+/// reach it after 100 000 years. The limits in the `standing` module keep a hostile host from
+/// jumping to it.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
 /// A member's identity: positive, chosen by the operator, never reused.
@@ -53,7 +54,8 @@ pub struct DirectoryId(pub u64);
 impl DirectoryId {
     const RANDOM_BITS: u32 = 48;
 
-    /// Builds an id from the number of directories `lost` before, and the lower bits of `random`.
+    /// Builds a data directory's id from `lost`, the number of directories that the member lost
+    /// earlier, and the lower bits of `random`.
     pub const fn new(lost: u16, random: u64) -> Self {
         let random = random & ((1 << Self::RANDOM_BITS) - 1);
         // Zero stands for no directory.
@@ -61,34 +63,36 @@ impl DirectoryId {
         Self((lost as u64) << Self::RANDOM_BITS | random)
     }
 
-    /// How many directories the member lost before this one.
+    /// How many data directories the member lost before this one.
     pub const fn lost(self) -> u16 {
         (self.0 >> Self::RANDOM_BITS) as u16
     }
 
-    /// The random part of the id. It stays the same when the cluster fills in the count of lost
-    /// directories.
+    /// The random bits of this directory id. They stay the same when the cluster sets the id's
+    /// other part, the count of directories that the member has lost.
     pub const fn random(self) -> u64 {
         self.0 & ((1 << Self::RANDOM_BITS) - 1)
     }
 
-    /// The id with only 8 of its random bits. That tells two directories apart in nearly all cases,
-    /// but is too little to impersonate the member.
+    /// A shortened directory id that keeps only 8 of the random bits. It tells two directories
+    /// apart in nearly all cases, but is too little to impersonate the member.
     #[must_use]
     pub const fn fingerprint(self) -> Self {
         const MASK: u64 = 0xff;
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & MASK))
     }
 
-    /// Like [`fingerprint`](Self::fingerprint), but keeps 16 random bits, so collisions are rarer.
-    /// The 32 hidden bits are still too many to guess over a network.
+    /// A shortened directory id that keeps 16 of the 48 random bits, and so collides less often
+    /// than a [`fingerprint`](Self::fingerprint). The 32 hidden bits are still too many to guess
+    /// over a network.
     #[must_use]
     pub const fn digest(self) -> Self {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & 0xffff))
     }
 
-    /// Whether this id is a placeholder that belongs to no directory. The configuration lists one
-    /// for a member whose directories all count as lost. Any host can guess a placeholder.
+    /// Whether this id is a placeholder rather than the id of a real data directory. The
+    /// configuration lists a placeholder for a member that has lost its directory and has no new
+    /// one yet. Unlike a real id, a placeholder can be guessed by any host.
     pub const fn is_vacant(self) -> bool {
         self.random() <= 1
     }
@@ -171,7 +175,8 @@ pub struct EntryId {
 }
 
 impl EntryId {
-    /// Whether no log can hold both entries: along a log, terms never decrease.
+    /// Whether the two entries cannot be in the same log, given that terms never decrease along a
+    /// log.
     pub fn contradicts(self, other: Self) -> bool {
         (self.index <= other.index && self.term > other.term)
             || (other.index <= self.index && other.term > self.term)
@@ -190,7 +195,7 @@ impl fmt::Display for EntryId {
 pub struct RequestId {
     /// The member that received the request from its client.
     pub origin: NodeId,
-    /// Its place in that member's sequence of requests.
+    /// The request's sequence number at the `origin` member.
     pub sequence: u64,
 }
 
@@ -251,9 +256,9 @@ pub struct HardState {
 /// The attributes that a member publishes for operators and clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Attributes {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where clients reach it, `host:port`.
+    /// The member's client address, as `host:port`.
     pub client_addr: String,
 }
 
@@ -295,7 +300,8 @@ impl Configuration {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
     }
 
-    /// The size that counts against limits.
+    /// The approximate size of this configuration, as counted against the byte limits on log
+    /// entries.
     fn size_bytes(&self) -> usize {
         let sets = [&self.voters, &self.outgoing, &self.learners, &self.removed];
         let ids: usize = sets.iter().map(|set| set.len() * 8).sum();
@@ -322,12 +328,13 @@ impl Configuration {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Whether `id` was removed, or counts as removed.
+    /// Whether `id` belongs to a removed member. Any non-member id up to `removed_upto` counts as
+    /// removed too.
     pub fn was_removed(&self, id: NodeId) -> bool {
         !self.is_member(id) && (self.removed.contains(&id) || id.get() <= self.removed_upto)
     }
 
-    /// Whether both halves must agree.
+    /// Whether this is a joint configuration, which needs majorities of both old and new voters.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }

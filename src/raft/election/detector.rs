@@ -28,14 +28,16 @@ use crate::raft::config::Config;
 use crate::raft::testing::state_encoding::StateEncoder;
 use crate::raft::types::NodeId;
 
-/// The maximum stretch of the timeouts, in percent of the configured ones.
+/// The upper limit to which late heartbeats can lengthen the election timeouts, in percent of the
+/// configured timeouts.
 pub const STRETCH_PERCENT_MAX: u32 = 800;
 
-/// The longest silence of a suspected leader that still counts as a delay rather than an outage, in
-/// multiples of the longest configured election timeout.
+/// How long a leader may stay silent and still count as slow rather than failed, if it is heard
+/// from again. The unit is the longest configured election timeout.
 const SUSPECT_TIMEOUTS: u32 = 4;
 
-/// Delays are kept in fractions of a tick, so that they decay slowly.
+/// The number of fixed-point units in one tick. Heartbeat delays are stored in these units, so that
+/// they can decay by less than a tick at a time.
 const PER_TICK: u64 = 1 << DECAY_SHIFT;
 const DECAY_SHIFT: u32 = 12;
 
@@ -44,7 +46,8 @@ const DECAY_SHIFT: u32 = 12;
 pub struct Detector {
     /// The longest recent delay beyond the heartbeat interval, in `1 / PER_TICK` ticks.
     longest: u64,
-    /// The second longest recent delay, which determines how far timeouts are stretched.
+    /// The second longest recent heartbeat delay. It determines how much the election timeouts are
+    /// lengthened.
     second: u64,
     suspect: Option<Suspect>,
 }
@@ -104,7 +107,7 @@ impl Detector {
         self.suspect.take_if(|suspect| suspect.leader == peer);
     }
 
-    /// The factor by which timeouts are stretched, in hundredths.
+    /// The current length of the election timeouts, in percent of their configured length.
     pub fn stretch_percent(&self, config: &Config) -> u32 {
         if self.second == 0 {
             return 100;
@@ -114,7 +117,7 @@ impl Detector {
         u32::try_from(percent).unwrap_or(u32::MAX).clamp(100, STRETCH_PERCENT_MAX)
     }
 
-    /// Scales the configured timeout `ticks` by the current stretch factor.
+    /// Lengthens the configured timeout `ticks` according to how late recent heartbeats were.
     pub fn stretched(&self, ticks: u32, config: &Config) -> u32 {
         let ticks = u64::from(ticks) * u64::from(self.stretch_percent(config)) / 100;
         u32::try_from(ticks).expect("a validated timeout cannot overflow when stretched")
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn occasional_missed_heartbeat_keeps_the_timeouts() {
+    fn occasional_missed_heartbeat_does_not_lengthen_election_timeouts() {
         let mut detector = Detector::default();
         for gap in [0, 1, 9, 10, 11, 12, 20, 10, 20, 19, 20] {
             detector.observe(gap, &config());
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn second_outage_stretches_the_timeouts() {
+    fn election_timeouts_grow_only_after_a_second_heartbeat_gap() {
         let mut detector = Detector::default();
         detector.observe(55, &config());
         assert_eq!(detector.stretch_percent(&config()), 100);
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_stretch_is_bounded_and_decays() {
+    fn election_timeout_increase_is_capped_and_temporary() {
         let mut detector = Detector::default();
         detector.observe(u32::MAX, &config());
         detector.observe(u32::MAX, &config());
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn suspected_leader_that_proves_alive_stretches_the_timeouts() {
+    fn election_timeouts_grow_when_a_silent_leader_proves_alive() {
         let mut detector = Detector::default();
         for _ in 0..2 {
             detector.suspect(id(1), 40);
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn suspected_leader_that_really_failed_leaves_the_timeouts_unchanged() {
+    fn real_leader_failure_does_not_lengthen_election_timeouts() {
         let mut detector = Detector::default();
         for _ in 0..2 {
             detector.suspect(id(1), 40);

@@ -45,11 +45,13 @@ const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
 /// Maximum number of doublings of a candidate's timeout, while elections get no reply.
 const ELECTION_DOUBLINGS_MAX: u32 = 4;
 
-/// How many disk syncs a candidate allows a voter: one for the term and one for the vote.
+/// The number of disk syncs at a voter for which a candidate's timeout leaves time: one for the
+/// term and one for the vote.
 const VOTER_SYNCS: u32 = 2;
 
-/// The cap on a candidate's own sync time, from which it estimates the voters' sync time. The unit
-/// is the longest election timeout. The cap keeps a hung disk from inflating the estimate.
+/// A candidate extends its election timeout according to how long its own disk sync took. This
+/// constant caps the sync time used for that, in case the disk hung. The unit is the longest
+/// election timeout.
 const SYNC_TIMEOUTS_MAX: u32 = 10;
 
 /// The kinds of campaign (etcd's `CampaignType`).
@@ -80,9 +82,9 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// Starts an election on a learner whose log is newer than every voter's, as after a rollback
-    /// of all disks. That is as safe as any election, since only the voters' votes count. Once the
-    /// voters have its log, it transfers leadership.
+    /// Makes this learner campaign. Use it when the learner's log is newer than every voter's, for
+    /// example after all disks were rolled back. The election is as safe as any other, since only
+    /// the voters' votes count. The learner transfers leadership once the voters have its log.
     pub fn campaign_as_learner(&mut self) {
         if !self.role.is_leader() && self.is_fit_to_lead() {
             self.start_pre_vote(Cause::Requested);
@@ -90,7 +92,8 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// Whether election timers are paused, because this member's messages wait for its disk.
+    /// Whether election timers are paused, because this member can send nothing until its term and
+    /// vote are on disk.
     ///
     /// Example: member 1 needs a second to sync its own vote, and its timeout is 300 ms. With the
     /// timer running, it would abandon every campaign before the vote requests were even sent.
@@ -239,9 +242,9 @@ impl RaftNode {
     /// While a leader is alive, all candidates are refused (thesis §4.2.3, §6.2), except the target
     /// of a leadership transfer.
     ///
-    /// A candidate that is not a voter in this member's configuration must be an accepted sender
-    /// and have a newer log, which may contain its promotion. That excludes unknown hosts and
-    /// removed members.
+    /// A candidate that is not a voter in this member's configuration must be known to belong to
+    /// the cluster and have a newer log, which may contain its promotion. That excludes unknown
+    /// hosts and removed members.
     pub(super) fn should_consider(&self, request: VoteRequest) -> bool {
         let may_lead = self.membership.current().is_voter(request.candidate)
             || (request.last > self.log.last() && self.has_standing(request.candidate));
@@ -252,8 +255,8 @@ impl RaftNode {
         may_lead && !refused_by_lease
     }
 
-    /// Whether the candidate is refused because this member hears from a live leader, or is one. A
-    /// campaign that this leader ordered is exempt.
+    /// Whether this member refuses the candidate because the current leader, possibly this member
+    /// itself, is still alive. The target of a leadership transfer is exempt.
     ///
     /// Example: only the link between leader 1 and member 3 is down. If member 2 voted for 3, it
     /// would depose a leader that still has a quorum.
@@ -271,7 +274,8 @@ impl RaftNode {
         hears_leader && !ordered_by_leader
     }
 
-    /// Asks the other members about an unknown candidate, which may be a member.
+    /// Requests the peers' member lists if the candidate is unknown, since it may have joined
+    /// recently.
     fn inquire_about(&mut self, request: VoteRequest) {
         let unknown = request.last > self.log.last() && !self.has_standing(request.candidate);
         if unknown && !self.leader_lease_refuses(request) {
@@ -279,7 +283,8 @@ impl RaftNode {
         }
     }
 
-    /// Answers a request for a vote. `step` has raised the term already where it should.
+    /// Answers a vote or pre-vote request. If the request raises this member's term, `step` has
+    /// already done that.
     pub(super) fn handle_request_vote(&mut self, request: VoteRequest) {
         let VoteRequest { candidate, term, pre_vote, .. } = request;
         if self.has_removed(candidate) {
@@ -306,7 +311,8 @@ impl RaftNode {
         } else {
             self.record_vote(candidate);
         }
-        // A granted pre-vote carries the term that it was requested for.
+        // Send the reply. A granted pre-vote carries the term of the request, not this member's
+        // term.
         self.send_as(term, candidate, body);
     }
 
@@ -316,9 +322,9 @@ impl RaftNode {
     /// new leader would overwrite that entry.
     fn is_up_to_date(&self, request: VoteRequest) -> bool {
         mutate!(VoteBlind => return true);
-        // The check applies to a leadership transfer too. Example: leader 1 aborts a transfer to
-        // member 3, commits more entries with member 2, and crashes. If the delayed `TimeoutNow`
-        // got member 3 elected, those entries would be lost.
+        // Compare the logs even if the candidate is the target of a leadership transfer. Example:
+        // leader 1 aborts a transfer to member 3, commits more entries with member 2, and crashes.
+        // If the delayed `TimeoutNow` got member 3 elected, those entries would be lost.
         mutate!(TransferVoteBlind if request.transfer => return true);
         let up_to_date = request.last >= self.log.last();
         if !up_to_date {
@@ -385,7 +391,8 @@ impl RaftNode {
         }
     }
 
-    /// Ends a campaign. The next one begins before a whole election timeout is over.
+    /// Ends the current campaign, and schedules the next one after the retry delay instead of a
+    /// full election timeout.
     fn abort_campaign(&mut self) {
         let delay_ticks = self.draw_retry();
         self.become_follower(None);
@@ -459,9 +466,9 @@ impl RaftNode {
             RoleState::Follower(_) | RoleState::Leader(_) => return,
         };
         let votes = |id: NodeId| candidacy.votes.get(&id).copied();
-        // Count by the latest configuration in the log, applied or not. Example: the voters have
-        // grown to {1, 2, 3, 4, 5}, but member 1 has not applied that. By the old configuration it
-        // could win with member 2, while 3, 4 and 5 elect another leader.
+        // Count the votes against the latest configuration in the log, applied or not. Example: the
+        // voters have grown to {1, 2, 3, 4, 5}, but member 1 has not applied that. By the old
+        // configuration it could win with member 2, while 3, 4 and 5 elect another leader.
         let config = self.membership.current();
         mutate!(ConfigByApply => let config = self.membership.at(self.log.applied()));
         match quorum::tally(config, votes) {
@@ -477,8 +484,8 @@ impl RaftNode {
         }
     }
 
-    /// Shortens the timeout after one voter refused: with a rival candidate and a member down, no
-    /// further reply may come.
+    /// Shortens the candidate's election timeout after a voter has refused. If that voter is a
+    /// rival candidate and the remaining member is down, no further reply will come.
     fn shorten_timeout(&mut self) {
         let delay_ticks = self.draw_retry();
         if let RoleState::Candidate(candidacy) = &mut self.role {

@@ -27,7 +27,7 @@ pub enum TransferError {
     /// This member does not lead.
     #[error("not the leader")]
     NotLeader,
-    /// The target is not eligible to lead.
+    /// The target of the leadership transfer is not a voter.
     #[error("member {0} is not a voter")]
     NotVoter(NodeId),
     /// The target leads already.
@@ -93,8 +93,8 @@ impl RaftNode {
         Ok(best)
     }
 
-    /// Sends `TimeoutNow` to `peer` if it is the transfer's target and has the whole log. With
-    /// `again`, resends an order that may have been lost.
+    /// Sends `TimeoutNow` to `peer` if it is the target of the leadership transfer and has the
+    /// whole log. With `again`, sends it even if it was sent before, since it may have been lost.
     ///
     /// Example: if target 3 campaigned while it lacked an entry that members 1 and 2 hold, it would
     /// depose leader 1 and then lose the election.
@@ -108,8 +108,8 @@ impl RaftNode {
         mutate!(TransferTooEarly => let caught_up = true);
         if transfer.target == peer && caught_up && (again || !transfer.ordered) {
             transfer.ordered = true;
-            // The other voters get a heartbeat first: they refuse the candidate until a heartbeat
-            // has named it.
+            // Send the other voters a heartbeat first. They refuse to vote for the transfer target
+            // until a heartbeat has announced it.
             let voters: Vec<NodeId> = self.other_voters().filter(|voter| *voter != peer).collect();
             for voter in voters {
                 self.send_heartbeat(voter);
@@ -132,7 +132,8 @@ impl RaftNode {
         successor == Some(candidate)
     }
 
-    /// Advances the transfer's timer, and aborts the transfer after an election timeout.
+    /// Advances the timer of the leadership transfer, and aborts the transfer after an election
+    /// timeout.
     pub(crate) fn tick_transfer(&mut self) {
         let ticks_max = self.config.election_ticks_max;
         let Some(leader) = self.role.leader_mut() else { return };

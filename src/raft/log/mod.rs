@@ -28,7 +28,8 @@ use super::testing::state_encoding::StateEncoder;
 /// Maximum number of entries discarded in one step, which then takes about a millisecond.
 const DISCARDED_AT_ONCE_MAX: usize = 16_384;
 
-/// Entries after `base`, and the cursors.
+/// The in-memory log: the entries after `base`, and how far they are persisted, committed and
+/// applied.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Log {
     base: EntryId,
@@ -154,9 +155,10 @@ impl Log {
         entries.iter().take_while(|entry| self.holds(entry.id)).count()
     }
 
-    /// The last entry that this log could share with a log that holds `limit`: neither its index
-    /// nor its term exceeds that of `limit`. Index 0 if no such entry is in memory. Both sides of a
-    /// conflict use it, so a probe skips a whole term (§5.3).
+    /// Finds the last entry that could match another log, given that the other log holds `limit`.
+    /// That is the last entry whose index and term are both at most those of `limit`. Returns index
+    /// 0 if no such entry is in memory. Leader and follower both use this after a rejected append,
+    /// to skip a whole term per probe (§5.3).
     pub fn highest_possible(&self, limit: EntryId) -> EntryId {
         let fits = |id: EntryId| id.index <= limit.index && id.term <= limit.term;
         let count = self.entries.partition_point(|entry| fits(entry.id));
@@ -246,8 +248,9 @@ impl Log {
         self.snapshot_unissued || self.issued < self.last().index
     }
 
-    /// Begins batch `seq`. Returns whether it restarts the log at `base`, and its entries: at most
-    /// `bytes_max`, unless a single one is larger. The next batch takes the rest.
+    /// Begins the disk write numbered `seq`. Returns whether a snapshot replaces the log on disk,
+    /// and the entries to write. They total at most `bytes_max`, unless a single entry is larger.
+    /// Any remaining entries go into the next write.
     pub fn begin_batch(&mut self, seq: PersistSeq, bytes_max: usize) -> (bool, Vec<Entry>) {
         let entries = self.slice(self.issued.next(), self.last().index, bytes_max);
         let upto = entries.last().map_or(self.issued, |entry| entry.id.index);

@@ -63,7 +63,7 @@ fn compacted_entries_give_no_conflict_hint() {
 }
 
 #[test]
-fn slices_are_bounded_but_never_empty() {
+fn log_slice_obeys_its_byte_limit_except_for_the_first_entry() {
     let log = log(&[1; 6]);
     let size = entry(1, 1).size_bytes();
     assert_eq!(log.slice(Index(2), Index(6), 0).len(), 1);
@@ -74,7 +74,7 @@ fn slices_are_bounded_but_never_empty() {
 }
 
 #[test]
-fn truncated_write_persists_only_the_remaining_entries() {
+fn entries_truncated_during_a_disk_write_do_not_count_as_durable() {
     let mut log = log(&[]);
     (1..=3).for_each(|index| log.append(entry(index, 1)));
     assert_eq!(begin(&mut log, 1), [id(1, 1), id(2, 1), id(3, 1)]);
@@ -89,7 +89,7 @@ fn truncated_write_persists_only_the_remaining_entries() {
 }
 
 #[test]
-fn entries_beyond_the_batch_limit_go_into_the_next() {
+fn entries_beyond_the_size_limit_go_into_the_next_disk_batch() {
     let mut log = log(&[1]);
     (2..=6).for_each(|index| log.append(entry(index, 1)));
     let two = 2 * entry(2, 1).size_bytes();

@@ -11,7 +11,8 @@ use thiserror::Error;
 use crate::raft::types::{Attributes, Configuration, DirectoryId, NodeId};
 use crate::testpoints::mutate;
 
-/// Maximum number of members, learners included. Each costs the leader a stream.
+/// Maximum number of members, learners included. The leader needs a replication stream for each
+/// member.
 pub const MEMBERS_MAX: usize = 64;
 
 /// Maximum number of replicas. The leader sends every entry to each of them.
@@ -50,15 +51,15 @@ pub enum Change {
     UpdateAddress {
         /// The member.
         id: NodeId,
-        /// Its new address for other members.
+        /// The member's new peer address.
         address: String,
     },
     /// A member lost its data directory and begins again with an empty one.
     Rejoin {
         /// The member.
         id: NodeId,
-        /// The new data directory. Only its random part is used: the count of lost directories is
-        /// derived from the configuration.
+        /// The id of the member's new data directory. Only the id's random bits are used. Its other
+        /// part, the count of lost directories, is derived from the configuration.
         directory: DirectoryId,
     },
     /// A member publishes its name and its address for clients.
@@ -87,11 +88,11 @@ impl Change {
 /// The final role of a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TargetRole {
-    /// A learner, until an operator promotes it.
+    /// The new member stays a learner until an operator promotes it.
     Learner,
-    /// A voter, as soon as it has caught up.
+    /// The new member becomes a voter as soon as it has caught up.
     Voter {
-        /// The member that is removed in the same step.
+        /// The member to remove when the new member is promoted, if any.
         replaces: Option<NodeId>,
     },
 }
@@ -239,7 +240,8 @@ impl Configuration {
         self.removed.insert(id);
         while self.removed.len() > REMOVED_MAX {
             let lowest = self.removed.pop_first().expect("the set is over its limit, so not empty");
-            // Never lower the bound: a low id may be removed after hundreds of higher ones.
+            // Take the maximum, so that `removed_upto` never decreases when a low id is removed
+            // after hundreds of higher ones.
             self.removed_upto = self.removed_upto.max(lowest.get());
         }
         Ok(())
@@ -248,10 +250,10 @@ impl Configuration {
     /// The configuration with which `id` begins a new cluster after the loss of a majority. No
     /// leader makes this change, since no quorum agrees to it.
     ///
-    /// `id` is the only voter. The other members are learners, and the voters among them are
-    /// promoted once they have the data. All their directories count as lost: the log still has
-    /// configurations in which they vote, so each takes part only after the log names its new
-    /// directory (see `rejoin`).
+    /// `id` is the only voter. The other members become learners, and former voters are promoted
+    /// again once they have the data. Their data directories are marked as lost, because older
+    /// configurations in the log still list them as voters. Each of them takes part only after the
+    /// log names its new directory (see `rejoin`).
     #[must_use]
     pub fn alone(&self, id: NodeId) -> Self {
         let promoted = self.promoting.keys().chain(&self.voters);
@@ -296,7 +298,7 @@ mod tests {
     const VOTER: TargetRole = TargetRole::Voter { replaces: None };
 
     #[test]
-    fn replacement_directory_is_later_than_all_lost_ones() {
+    fn each_rejoin_increments_the_count_of_lost_data_directories() {
         let rejoin = |random| Change::Rejoin { id: id(2), directory: DirectoryId::new(0, random) };
         let second = three().changed(&[rejoin(7)]).expect("a member");
         let third = second.changed(&[rejoin(8)]).expect("a member");
@@ -307,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_lost_a_disk_keeps_its_vote_until_its_removal_is_done() {
+    fn rejoined_voter_keeps_its_vote_until_its_removal_completes() {
         let config =
             Configuration { directories: [(id(3), DirectoryId::new(1, 7))].into(), ..three() };
         let target = config.changed(&[Change::Remove(id(3))]).expect("a member");
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_adds_and_removes_in_one_step() {
+    fn member_replacement_adds_and_removes_a_voter_in_one_step() {
         let role = TargetRole::Voter { replaces: Some(id(1)) };
         let learning = three().changed(&[add(4, role)]).expect("below the limit");
         assert!(learning.voters.contains(&id(1)), "1 stays a voter until 4 is promoted");
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn published_attributes_change_nothing_else_and_leave_with_the_member() {
+    fn published_attributes_are_stored_until_the_member_is_removed() {
         let attributes = Attributes { name: "two".to_owned(), client_addr: "two:2379".to_owned() };
         let publish = |raw| Change::Publish { id: id(raw), attributes: attributes.clone() };
         let published = three().changed(&[publish(2)]).expect("a member");
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn forced_single_voter_discards_pending_changes() {
+    fn forcing_a_new_cluster_discards_pending_membership_changes() {
         let addresses = [1, 2, 3].map(|raw| (id(raw), format!("node{raw}:5001"))).into();
         let three = Configuration { addresses, ..three() };
         let role = TargetRole::Voter { replaces: Some(id(1)) };

@@ -37,7 +37,8 @@ impl Membership {
         self.changes.back().map_or(&self.base, |(_, config)| config)
     }
 
-    /// The index of the configuration in force. 0 if it precedes the log.
+    /// The log index of the current configuration entry, or 0 if that entry is not in the in-memory
+    /// log.
     pub fn since(&self) -> Index {
         self.changes.back().map_or(Index(0), |(index, _)| *index)
     }
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_in_force_when_appended_and_gone_when_truncated() {
+    fn truncating_a_configuration_entry_restores_the_previous_membership() {
         let mut membership = Membership::new(voters(&[1]));
         assert!(!membership.append(&entry(1, Payload::Noop)));
         assert!(membership.append(&entry(2, config(&[1, 2]))));

@@ -71,9 +71,9 @@ impl RaftNode {
         if self.log.term_at(self.log.committed()) != Some(self.term) {
             return Err(ChangeError::LeaderNotReady);
         }
-        // A change copies the configured addresses into the log, unless it only publishes
-        // attributes. So operators can still reconfigure addresses until the membership really
-        // changes.
+        // Copy the peer addresses from the local settings into the new configuration, unless the
+        // change only publishes a member's name and client address. The exception lets operators
+        // keep editing addresses in the settings until the first real membership change.
         let only_publishes = changes.iter().all(Change::only_publishes);
         let present =
             if only_publishes { self.membership.current().clone() } else { self.with_addresses() };
@@ -96,8 +96,9 @@ impl RaftNode {
         config
     }
 
-    /// Whether the cluster would be available under `target`: its new voters hold the data, a
-    /// quorum is reachable, and no data directory in use is replaced.
+    /// Checks that the cluster would stay available under the configuration `target`. New voters
+    /// must hold the data, a quorum must be reachable, and the change must not replace a data
+    /// directory that is still in use.
     fn check_feasible(
         &self,
         present: &Configuration,
@@ -128,8 +129,9 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Whether this member last connected to `voter` at its address in `config`, or at a local
-    /// override. If the change gives the voter a new address (`moves`), only that address counts.
+    /// Whether this member's last connection to `voter` used the right address: the one in
+    /// `config`, or a locally configured override. An override does not count if the membership
+    /// change gives the voter a new address (`moves`).
     ///
     /// Example: member 3 was given a wrong address, but its replies still arrive. If it counted as
     /// reachable, member 2 could be removed, leaving leader 1 with no voter that it can dial.
@@ -148,8 +150,9 @@ impl RaftNode {
         logged.is_none_or(|logged| logged == reached) || overridden && !moves
     }
 
-    /// Whether `voter` replied within an election timeout. A voter that is being probed does not
-    /// count, because a new leader starts its contact timer at zero without any reply.
+    /// Whether `voter` replied within an election timeout. A voter in the `Probe` state does not
+    /// count: a new leader starts `ticks_since_contact` at zero, so that voter may never have
+    /// replied.
     fn in_touch(&self, voter: NodeId) -> bool {
         let silent_max = self.config.election_ticks_max;
         voter == self.config.id
@@ -197,7 +200,8 @@ impl RaftNode {
         self.release_reads();
     }
 
-    /// Takes the next step of a committed change, also of one that an earlier leader began.
+    /// Continues a membership change once its latest configuration entry is committed, even if an
+    /// earlier leader began the change.
     pub(crate) fn advance_change(&mut self) {
         let Some(leader) = self.role.leader() else { return };
         // Wait until the configuration is committed. Example: if leader 1 left the joint phase from
@@ -217,7 +221,7 @@ impl RaftNode {
             self.leave_joint_configuration();
         } else if !config.is_voter(self.config.id) && leader.transfer.is_none() {
             mark(Mark::RemovedLeaderHandsOver);
-            // The transfer fails if no voter is reachable. The next tick retries it.
+            // The leadership transfer fails if no voter is reachable. The next tick retries it.
             let _ = self.transfer_leadership(None);
         }
     }

@@ -25,8 +25,8 @@ use crate::raft::types::{Configuration, DirectoryId, NodeId};
 use crate::testpoints::{Mark, mark, mutate};
 
 impl RaftNode {
-    /// Whether this member may vote and campaign. After a lost disk, its log must name the new
-    /// directory first.
+    /// Whether this member may vote and campaign. After a lost disk, it may do so only once its log
+    /// contains the configuration that lists its new data directory.
     ///
     /// Example: member 1 was partitioned while the cluster grew to five voters, and still counts by
     /// {1, 2, 3}. If member 3 voted with its empty log, it could elect member 1, which lacks
@@ -39,8 +39,9 @@ impl RaftNode {
         }
     }
 
-    /// Whether any member whose data directory is replaced between `present` and `target` was heard
-    /// from within the longest election timeout. A directory that is in use is not lost.
+    /// Whether the change from `present` to `target` would replace a data directory that is still
+    /// in use. A directory counts as in use if its member replied within the longest election
+    /// timeout.
     pub(super) fn hears_replaced(&self, present: &Configuration, target: &Configuration) -> bool {
         let heard = target.replaced_since(present).any(|id| {
             let progress = self.role.progress(id);
@@ -54,7 +55,7 @@ impl RaftNode {
 }
 
 impl Configuration {
-    /// The members that have another data directory than in `earlier`.
+    /// The members whose data directory has changed since the configuration `earlier`.
     pub(super) fn replaced_since(&self, earlier: &Self) -> impl Iterator<Item = NodeId> {
         let known =
             |id: &NodeId, directory: &DirectoryId| earlier.directories.get(id) == Some(directory);

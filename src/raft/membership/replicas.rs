@@ -33,8 +33,8 @@ impl Change {
 }
 
 impl Configuration {
-    /// Whether `id` is a replica. The replica suffix is ignored on a voter, and on a learner that
-    /// awaits promotion.
+    /// Whether `id` is a replica. The name suffix that marks a replica is ignored on a voter, and
+    /// on a learner that awaits promotion.
     pub fn is_replica(&self, id: NodeId) -> bool {
         self.stays_learner(id)
             && self.attributes.get(&id).is_some_and(|published| published.name.ends_with(MARK))
@@ -45,8 +45,8 @@ impl Configuration {
         self.learners.iter().copied().filter(|id| self.is_replica(*id))
     }
 
-    /// The attributes that `id` has published, without the replica suffix. `None` if it has never
-    /// run.
+    /// The name and client address that member `id` has published, without the name suffix that
+    /// marks a replica. `None` if the member has never run.
     pub fn published(&self, id: NodeId) -> Option<Attributes> {
         self.attributes
             .get(&id)
@@ -59,7 +59,8 @@ impl Configuration {
         self.learners.contains(&id) && !self.promoting.contains_key(&id)
     }
 
-    /// Sets the attributes of the member `id`. A replica keeps its suffix, whatever it publishes.
+    /// Sets the attributes of the member `id`. If the member is a replica, its new name also gets
+    /// the suffix that marks replicas.
     pub(super) fn publish(
         &mut self,
         id: NodeId,
@@ -129,7 +130,8 @@ mod tests {
     #[test]
     fn forcing_a_cluster_from_a_replica_promotes_no_other_replica() {
         let mut config = with_replicas(2).expect("below the limit");
-        // Give voter 1 a stale replica suffix, as a promotion by an earlier release would.
+        // Give voter 1 a name that still ends in the replica marker. An earlier release leaves the
+        // marker in place when it promotes a replica.
         config.attributes.insert(id(1), named().of_replica());
         let alone = config.alone(id(2));
         assert_eq!(alone.voters, [id(2)].into());

@@ -27,7 +27,7 @@ use super::types::{Index, NodeId, RequestId, Term};
 
 /// A forwarded read is dropped after this many election timeouts. The limit is generous because a
 /// late reply over a slow link is still valid. If the request was lost, the caller retries long
-/// before.
+/// before this limit.
 const FORWARDED_READ_TIMEOUTS: u32 = 32;
 
 impl RaftNode {
@@ -134,7 +134,8 @@ impl RaftNode {
         }
     }
 
-    /// Sends the latest round to its voters, except to those that were `asked` already.
+    /// Sends the heartbeats of the latest ReadIndex round to the voters chosen for it, except those
+    /// already `asked`.
     fn send_read_round(&mut self, asked: &[NodeId]) {
         let Some(leader) = self.role.leader() else { return };
         let is_due = |voter: &NodeId| leader.reads.asks(*voter) && !asked.contains(voter);
@@ -144,7 +145,7 @@ impl RaftNode {
         }
     }
 
-    /// Releases the reads of the rounds that a quorum has confirmed.
+    /// Releases the pending reads whose heartbeat round a quorum has confirmed.
     ///
     /// Example: leader 1 is partitioned, and members 2 and 3 commit writes in a new term. If member
     /// 1 did not wait for a quorum, it would serve stale data.

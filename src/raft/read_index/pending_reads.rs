@@ -9,26 +9,29 @@ use crate::testpoints::mutate;
 #[cfg(feature = "sim")]
 use crate::raft::testing::state_encoding::StateEncoder;
 
-/// Maximum number of rounds in progress.
+/// Maximum number of ReadIndex heartbeat rounds in progress.
 const ROUNDS_MAX: usize = 16;
 
-/// A read round counts as slow after this many ticks, and the next may start alongside it. On a
-/// local network rounds end sooner, so only one runs at a time, which maximises batching.
+/// A ReadIndex heartbeat round counts as slow after this many ticks, and the next may start
+/// alongside it. On a local network rounds end sooner, so only one runs at a time, which maximises
+/// batching.
 const SPACING_TICKS: u32 = 2;
 
-/// One in this many read rounds goes to all voters, to find out which are now the fastest.
+/// One in this many ReadIndex heartbeat rounds goes to all voters, to find out which reply fastest.
+/// The other rounds go only to the fastest quorum.
 const ROUNDS_PER_BROADCAST: u64 = 16;
 
-/// On a leader: the reads of the rounds in progress, and those of the next.
+/// The reads that wait on a leader for a read index, grouped by the heartbeat round that will
+/// confirm them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadRounds {
     /// Number of the latest round.
     round: u64,
-    /// The rounds in progress, oldest first.
+    /// The ReadIndex heartbeat rounds in progress, oldest first.
     current: VecDeque<Round>,
     queue: Vec<RequestId>,
-    /// The peers that confirmed the last round first, and so are asked in the next. If empty, all
-    /// voters are asked.
+    /// The peers that replied fastest to the previous heartbeat round. The next round goes only to
+    /// them, or to all voters if this list is empty.
     fastest: Vec<NodeId>,
 }
 
@@ -36,7 +39,8 @@ pub struct ReadRounds {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Round {
     number: u64,
-    /// The round's age in ticks, capped at [`SPACING_TICKS`]. Only the latest round ages.
+    /// The age of this heartbeat round in ticks, capped at [`SPACING_TICKS`]. It stops growing once
+    /// a later round starts.
     ticks: u32,
     /// The read index: the commit index at the start of the round.
     index: Index,
@@ -54,7 +58,7 @@ impl ReadRounds {
         self.queue.len() + self.current.iter().map(|round| round.reads.len()).sum::<usize>()
     }
 
-    /// Whether reads wait for the next round.
+    /// Whether any reads are queued for the next heartbeat round.
     pub fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -70,7 +74,7 @@ impl ReadRounds {
         self.current.back().is_some_and(|latest| latest.ticks >= SPACING_TICKS)
     }
 
-    /// Whether the latest round goes to `voter`.
+    /// Whether `voter` is among the recipients of the latest ReadIndex heartbeat round.
     pub(crate) fn asks(&self, voter: NodeId) -> bool {
         self.fastest.is_empty() || self.fastest.contains(&voter)
     }
@@ -80,13 +84,14 @@ impl ReadRounds {
         !self.fastest.is_empty() && !self.current.is_empty()
     }
 
-    /// Extends a slow round to all voters. Returns the voters that were asked already.
+    /// If a heartbeat round that went to only some voters is slow, extends it to all voters.
+    /// Returns the voters that were asked already.
     pub(crate) fn widen_if_slow(&mut self) -> Option<Vec<NodeId>> {
         (self.is_narrow() && self.is_slow()).then(|| std::mem::take(&mut self.fastest))
     }
 
-    /// Records the `voters` that confirmed the latest round. Unless that round was slow, the next
-    /// round goes only to them.
+    /// Records the `voters` that confirmed the latest heartbeat round. Unless that round was slow,
+    /// the next round goes only to them.
     pub(crate) fn note_fastest(&mut self, voters: impl Iterator<Item = NodeId>) {
         if self.current.len() == 1 && !self.is_slow() {
             self.fastest.clear();
@@ -111,8 +116,8 @@ impl ReadRounds {
         });
     }
 
-    /// Starts a round for the queued reads and returns its number, provided that the previous round
-    /// has ended or is slow.
+    /// Starts a heartbeat round for the queued reads and returns its number, provided that the
+    /// previous round has ended or is slow.
     pub fn start(&mut self, committed: Index) -> Option<u64> {
         let may_start = self.current.is_empty() || self.is_slow();
         if !may_start || self.current.len() >= ROUNDS_MAX || self.queue.is_empty() {
@@ -139,7 +144,7 @@ impl ReadRounds {
         self.current.drain(..count).flat_map(reads_of).collect()
     }
 
-    /// Every read that waits, in order of arrival.
+    /// Gives up on all waiting reads, and returns their ids in order of arrival.
     pub fn abandon(self) -> Vec<RequestId> {
         let mut reads: Vec<RequestId> =
             self.current.into_iter().flat_map(|round| round.reads).collect();
@@ -160,12 +165,14 @@ impl ForwardedReads {
         self.waiting_ticks.len()
     }
 
-    /// Whether `id` may be forwarded, again or for the first time.
+    /// Whether the read `id` may be forwarded to the leader: either it is already pending, or fewer
+    /// than `pending_max` reads are.
     pub fn has_room(&self, id: RequestId, pending_max: usize) -> bool {
         self.waiting_ticks.contains_key(&id) || self.pending() < pending_max
     }
 
-    /// Records a forwarded read, or its repetition.
+    /// Records a read that is forwarded to the leader. Forwarding the same read again restarts its
+    /// timeout.
     pub fn add(&mut self, id: RequestId) {
         self.waiting_ticks.insert(id, 0);
     }
@@ -191,7 +198,7 @@ impl ForwardedReads {
         lost
     }
 
-    /// Removes all reads, since the leader is lost.
+    /// Gives up on all forwarded reads after the leader is lost, and returns their ids.
     pub fn abandon(self) -> Vec<RequestId> {
         self.waiting_ticks.into_keys().collect()
     }
@@ -231,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_round_does_not_delay_the_next() {
+    fn next_read_index_round_starts_without_waiting_for_a_slow_round() {
         let id = |sequence| RequestId { origin: NodeId::new(1).expect("positive"), sequence };
         let mut rounds = ReadRounds::default();
         rounds.add(id(1));

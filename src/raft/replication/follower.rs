@@ -40,7 +40,7 @@ impl RaftNode {
             RoleState::Follower(_) | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 self.become_follower(Some(from));
             }
-            RoleState::Leader(_) => unreachable!("a leader is the leader of its term"),
+            RoleState::Leader(_) => unreachable!("a leader accepted a second leader in its term"),
         }
         true
     }
@@ -70,8 +70,9 @@ impl RaftNode {
         entries.truncate(room);
         let upto = Index(prev.index.0 + entries.len() as u64);
         self.splice(entries);
-        // Do not acknowledge a mere commit update, or an append of which no entry fitted. In the
-        // second case, the leader would resend the same entries at once.
+        // Send no acknowledgement if the append only updated the commit index. Also send none if
+        // this member had no room for any of its entries, because the leader would resend them at
+        // once.
         if should_ack {
             self.set_pending_ack(upto);
         }
@@ -80,9 +81,9 @@ impl RaftNode {
         self.log.commit_to(commit.min(upto));
     }
 
-    /// Whether an empty append after `prev` only raises the commit index, and so needs no reply. If
-    /// the append was really a probe, the leader resends it after a heartbeat. It gets a reply once
-    /// it no longer raises the commit index.
+    /// Whether an empty append after `prev` only raises the commit index, and so needs no reply.
+    /// Mistaking a probe for such an append is harmless. The leader resends the probe after a
+    /// heartbeat, and a copy that does not raise the commit index is answered.
     fn is_commit_notice(&self, prev: Index, commit: Index) -> bool {
         let is_acknowledged =
             self.role.follower().is_some_and(|follower| follower.confirmed >= prev);
@@ -220,8 +221,9 @@ impl RaftNode {
         let is_syncing = self.awaits_hard_state();
         let Some(follower) = self.role.follower_mut() else { return };
         let lost_reads = follower.reads.tick(read_ticks_max);
-        // Without a leader, pause the election timer while term and vote are being written. The
-        // candidate cannot have received this member's reply yet, so its silence is expected.
+        // While no leader is known, pause the election timer until term and vote are on disk. This
+        // member's vote is sent only after that write, so the candidate cannot have acted on it
+        // yet.
         if is_syncing && follower.leader.is_none() {
             return self.refuse_reads(lost_reads, Refusal::NotLeader);
         }

@@ -206,8 +206,8 @@ impl RaftNode {
     }
 }
 
-/// Sends the entries that one follower lacks, within its window. True if it needs a snapshot
-/// instead.
+/// Sends the entries that one follower lacks, as far as the in-flight limits allow. Returns true if
+/// the follower needs a snapshot instead.
 fn replicate_to(
     progress: &mut Progress,
     log: &Log,

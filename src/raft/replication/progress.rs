@@ -30,9 +30,10 @@ pub struct Progress {
     state: ProgressState,
     /// Ticks since the follower's last reply, not counting `missed_ticks`.
     pub(crate) ticks_since_contact: u32,
-    /// Ticks since the follower's last reply during which the leader itself was not running.
+    /// The number of ticks that the leader missed because it was not running, counted since the
+    /// follower's last reply.
     pub(crate) missed_ticks: u32,
-    /// The latest read round that the follower confirmed.
+    /// The latest ReadIndex heartbeat round that the follower confirmed.
     pub(crate) round_confirmed: u64,
     /// The commit index that was last sent to the follower.
     pub(crate) commit_sent: Index,
@@ -53,17 +54,18 @@ pub struct Progress {
 pub struct CatchUpRound {
     goal: Index,
     ticks: u32,
-    /// Whether the previous round ended within an election timeout.
+    /// Whether the learner's previous catch-up round ended within an election timeout.
     kept_up: bool,
 }
 
 impl CatchUpRound {
-    /// Counts a tick, up to `ticks_max`.
+    /// Adds one tick to the duration of the catch-up round, capped at `ticks_max`.
     pub fn tick(&mut self, ticks_max: u32) {
         self.ticks = self.ticks.saturating_add(1).min(ticks_max);
     }
 
-    /// Begins the next round if this one is over. `last` is the end of the log.
+    /// Begins the next catch-up round if the learner has reached the goal of the current round. The
+    /// new goal is `last`, the leader's last index.
     pub fn advance(&mut self, matched: Index, last: Index, ticks_max: u32) {
         if matched >= self.goal {
             self.kept_up = self.ticks < ticks_max;
@@ -72,7 +74,8 @@ impl CatchUpRound {
         }
     }
 
-    /// Whether the learner lags less than `ticks_max` behind.
+    /// Whether the learner keeps up with the log: its previous catch-up round ended in time, and
+    /// the current round has lasted less than `ticks_max`.
     pub fn keeps_up(&self, ticks_max: u32) -> bool {
         self.kept_up && self.ticks < ticks_max
     }
@@ -86,7 +89,8 @@ const SNAPSHOT_BACKOFF_DOUBLINGS_MAX: u32 = 6;
 pub enum ProgressState {
     /// The last matching entry is unknown, so the leader sends one append at a time.
     Probe {
-        /// The last entry that was sent. Nothing more is sent until there is a reply.
+        /// The last index of the probe in flight, if any. Nothing more is sent until the follower
+        /// replies.
         unanswered: Option<Index>,
     },
     /// A matching entry was found, so the leader streams appends without waiting for each reply.
@@ -177,8 +181,7 @@ impl Progress {
                 self.snapshot_arrived();
             }
             ProgressState::Snapshot { .. } => {
-                // Stop waiting for a snapshot once the log holds all entries that the follower
-                // lacks.
+                // Stop waiting for a snapshot once the follower can catch up from the leader's log.
                 if self.matched >= log_base {
                     self.next = self.matched.next();
                     self.state = ProgressState::Replicate(Inflights::default());
@@ -193,8 +196,8 @@ impl Progress {
     pub fn reject(&mut self, prev: Index, possible: Index) -> bool {
         match &mut self.state {
             ProgressState::Replicate(_) => {
-                // A rejection of an acknowledged entry is stale. Any other means that an append was
-                // lost.
+                // Ignore the rejection as stale if the follower has already acknowledged that
+                // entry. Otherwise an append was lost, so go back to probing.
                 if prev <= self.matched {
                     return false;
                 }
@@ -220,8 +223,8 @@ impl Progress {
     /// its outcome is reported separately.
     ///
     /// `matched` is valid for one connection only: the peer may come back with an empty disk, and
-    /// its rejection must not count as stale then. Resetting it can delay a commit by one round
-    /// trip, and undoes none.
+    /// its rejection must not count as stale then. Resetting `matched` can delay a commit by one
+    /// round trip, but never undoes a commit.
     pub fn link_lost(&mut self) {
         self.catch_up.kept_up = false;
         match &self.state {
@@ -364,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_counts_messages_and_bytes() {
+    fn inflight_window_limits_both_messages_and_bytes() {
         let mut window = Inflights::default();
         assert!(!window.is_full(2, 100));
         window.push(Index(1), 40);
@@ -399,11 +402,12 @@ mod tests {
     }
 
     #[test]
-    fn probe_follows_the_hint_and_always_moves_back() {
+    fn rejected_probe_moves_the_next_index_back_using_the_conflict_hint() {
         let mut progress = Progress::new(Index(11));
         assert!(progress.reject(Index(10), Index(4)));
         assert_eq!(progress.next(), Index(5));
-        // A hint that points at or beyond the rejected entry still moves back by one.
+        // Even if the conflict hint is at or beyond the rejected entry, the next index moves back
+        // by one.
         assert!(progress.reject(Index(4), Index(99)));
         assert_eq!(progress.next(), Index(4));
         assert!(progress.reject(Index(3), Index(0)));
@@ -413,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_probe_is_repeated_when_its_last_entry_is_rejected() {
+    fn probe_is_resent_when_the_follower_lacks_its_last_entry() {
         let mut progress = Progress::new(Index(5));
         progress.sent(Index(9), 10);
         assert!(!progress.reject(Index(7), Index(2)), "entry 7 is not a boundary of the probe");
@@ -425,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn one_probe_is_sent_at_a_time() {
+    fn leader_sends_one_probe_at_a_time() {
         let mut progress = Progress::new(Index(1));
         progress.sent(Index(3), 9);
         assert_eq!(progress.state(), &ProgressState::Probe { unanswered: Some(Index(3)) });
@@ -439,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_state_ends_when_the_follower_reaches_the_log() {
+    fn replication_resumes_once_the_follower_needs_no_compacted_entries() {
         let mut progress = Progress::new(Index(1));
         progress.await_snapshot();
         assert!(!progress.reject(Index(0), Index(0)));
@@ -451,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_counts_after_a_member_lost_its_disk() {
+    fn rejection_of_an_acknowledged_entry_is_honoured_after_a_reconnect() {
         // A follower that returns with an empty disk rejects entries that it once acknowledged. If
         // the leader ignored that as stale, the follower would never catch up.
         let mut progress = Progress::new(Index(1));

@@ -12,13 +12,14 @@ use crate::raft::node::RaftNode;
 use crate::raft::types::{Entry, EntryId, NodeId, Payload, Proposal, RequestId};
 use crate::testpoints::{Mark, mark, mutate};
 
-/// The leader's own proposals may exceed the clients' byte limit by `1 / RESERVED_PART` of it, so
-/// that leases expire on time under any load.
+/// Reserves room for the leader's own proposals, so that leases expire on time under any load.
+/// These proposals may exceed `uncommitted_bytes_max` by the fraction `1 / RESERVED_PART`.
 const RESERVED_PART: usize = 8;
 
 impl RaftNode {
     /// Appends commands to the log if this member leads, else forwards them to the leader. Refused
-    /// ones come back in `Ready.refused`; the outcome of the others shows when they are applied.
+    /// proposals are reported in `Ready.refused`. The caller learns the outcome of the others when
+    /// it applies their entries.
     pub fn propose(&mut self, proposals: Vec<Proposal>) {
         if let Some(leader) = self.role.reachable_leader() {
             if !proposals.is_empty() {
@@ -50,8 +51,8 @@ impl RaftNode {
             return;
         }
         let proposals = self.forwards.fresh_proposals(from, proposals);
-        // Proposals from replicas may fill only half of the limit, to leave room for the voters'
-        // clients.
+        // Proposals forwarded by replicas (permanent learners) may fill only half of
+        // `uncommitted_bytes_max`. This leaves room for clients that are connected to voters.
         let part = if self.membership.current().is_replica(from) { 2 } else { 1 };
         let bytes_max = self.config.uncommitted_bytes_max / part;
         if let Some((ids, why)) = self.append_proposals(proposals, bytes_max)
@@ -100,7 +101,8 @@ impl RaftNode {
             let waiting = self.log.unapplied_bytes();
             let total = waiting.saturating_add(entry.size_bytes());
             if waiting > 0 && total > bytes_max {
-                // Refuse all later proposals too, even small ones, to keep each origin's order.
+                // Refuse all later proposals too, even small ones, so that each member's proposals
+                // stay in order.
                 let ids =
                     std::iter::once(id).chain(proposals.map(|proposal| proposal.id)).collect();
                 return Some((ids, Refusal::Busy));

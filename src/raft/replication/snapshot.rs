@@ -20,9 +20,11 @@ const SNAPSHOT_RETRY_TIMEOUTS: u32 = 32;
 /// How much memory applied entries may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogCacheLimits {
-    /// Maximum bytes of entries that only an unreachable follower may need.
+    /// Maximum bytes of log entries to keep in memory when no reachable follower needs the oldest
+    /// ones.
     pub bytes_max: usize,
-    /// Maximum bytes of entries that a reachable follower lacks. At least `bytes_max`.
+    /// Maximum bytes of log entries to keep in memory while a reachable follower still needs them.
+    /// At least `bytes_max`.
     pub lagging_bytes_max: usize,
 }
 
@@ -43,8 +45,8 @@ impl RaftNode {
                 }
                 let reached = if ok { upto.min(last) } else { Index(0) };
                 progress.probe_from(reached.max(progress.matched()).next());
-                // Paused until the follower's next reply, so that a failing transfer is not retried
-                // in a tight loop.
+                // Pause until the follower's next reply, so that a failing snapshot transfer is not
+                // retried in a tight loop.
                 progress.pause();
             }
             ProgressState::Probe { .. } | ProgressState::Replicate(_) => {}
@@ -52,8 +54,8 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// Advances the snapshot timers by one tick. Probes each waiting follower once per election
-    /// timeout, and gives up on a transfer whose outcome is never reported.
+    /// Advances the snapshot timers by one tick. Probes each follower that awaits a snapshot once
+    /// per election timeout, and gives up on a transfer whose outcome is never reported.
     pub(super) fn tick_snapshots(&mut self) {
         let timeout_ticks = self.config.election_ticks_max;
         let Some(leader) = self.role.leader_mut() else { return };
@@ -93,9 +95,9 @@ impl RaftNode {
             self.set_pending_ack(self.log.committed());
         } else if held {
             mark(Mark::SnapshotHeldAlready);
-            // Keep a log that covers the snapshot, and only commit (§7). Example: member 3 has
-            // acknowledged entry 60. Installing a snapshot up to 50 would drop ten entries that
-            // leader 1 counts on.
+            // The log already contains the snapshot's last entry, so keep the log and only advance
+            // the commit index (§7). Example: member 3 has acknowledged entry 60. Installing a
+            // snapshot up to 50 would drop ten entries that leader 1 counts on.
             self.log.commit_to(last.index);
             self.set_pending_ack(last.index);
         } else {
@@ -148,7 +150,7 @@ impl RaftNode {
         self.awaited_followers().any(|(_, progress)| progress.ticks_since_contact >= silent_max)
     }
 
-    /// The followers for which a leader keeps its log: all but the replicas.
+    /// The followers for which a leader keeps its log: all but the replicas (permanent learners).
     ///
     /// Example: replica 4 lags behind on a slow link. No quorum will need it, so leader 1 frees the
     /// memory and sends it a snapshot later.
@@ -177,7 +179,8 @@ impl RaftNode {
         silent_ticks.is_some_and(|ticks| ticks < self.config.election_ticks_max)
     }
 
-    /// The lowest index after which a follower needs the log.
+    /// The highest index up to which the log can be discarded without dropping entries that a
+    /// follower needs. Only followers that are reachable or listed in `needs` count.
     fn least_held(&self, needs: &[(NodeId, Index)]) -> Option<Index> {
         let held = |(peer, progress): (&NodeId, &Progress)| {
             let matched = progress.matched();

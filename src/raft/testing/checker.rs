@@ -52,7 +52,8 @@ impl Checker {
         let node = members[at].node.as_ref().expect("observed");
         let from = before.max(node.log.base().index).next();
         for entry in node.log.slice(from, node.committed(), usize::MAX) {
-            // A leader counts by the latest configuration in its log.
+            // On a leader, check the quorum against the latest configuration in its log. On other
+            // members, use the configuration as of the entry.
             let leads = node.role() == Role::Leader;
             let config = if leads { node.membership() } else { node.membership_at(entry.id.index) };
             let on_disk = |id: NodeId| {

@@ -20,7 +20,7 @@ use crate::raft::types::{
 pub struct Violation {
     /// The property.
     pub property: &'static str,
-    /// The observation that violates it.
+    /// A description of how the property was violated.
     pub detail: String,
 }
 
@@ -56,7 +56,8 @@ pub fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> boo
     majority(&config.voters) && (config.outgoing.is_empty() || majority(&config.outgoing))
 }
 
-/// Terms rise, a vote is final for its term, and the commit index never decreases (§5.1).
+/// Checks that the term never decreases, a vote is final for its term, and the commit index never
+/// decreases (§5.1).
 pub fn hard_state_advances(before: &HardState, after: &HardState) -> Checked {
     let detail = || format!("{before:?} became {after:?}");
     check(after.term >= before.term, "the term never decreases", detail)?;
@@ -82,8 +83,8 @@ impl Watermarks {
         Self { hard_state: HardState { term, vote, commit }, applied: node.applied_index() }
     }
 
-    /// Checks after a step of `node` that no watermark decreased, and that its log cursors are in
-    /// order.
+    /// Checks, after a step of `node`, that its monotonic values (such as the term) have not
+    /// decreased, and that its log cursors are in order.
     pub fn advance(&mut self, node: &RaftNode) -> Checked {
         let before = std::mem::replace(self, Self::of(node));
         let after = *self;
@@ -228,14 +229,14 @@ pub fn request_in(entry: &Entry) -> Option<RequestId> {
     }
 }
 
-/// All entries that any log ever held: an id determines the entry and its predecessor (Log
-/// Matching, §5.3).
+/// Records every entry that any member's log has held, to check Log Matching (§5.3): entries with
+/// the same id must have the same content and the same predecessor.
 #[derive(Clone, Debug, Default)]
 pub struct Written(BTreeMap<EntryId, (Term, Entry)>);
 
 impl Written {
-    /// Records that a log holds `entry` after an entry of term `before`, and checks that all logs
-    /// agree on both.
+    /// Records that a log holds `entry`, preceded by an entry of term `before`. Checks that every
+    /// log with this entry id has the same content and the same preceding term.
     pub fn add(&mut self, before: Term, entry: &Entry) -> Checked {
         let known = self.0.entry(entry.id).or_insert_with(|| (before, entry.clone()));
         check(
@@ -268,8 +269,8 @@ pub fn logs_match(left: &[Entry], right: &[Entry]) -> Checked {
     Ok(())
 }
 
-/// The outcomes that callers received: reads are linearizable (§8), and a refused proposal never
-/// takes effect.
+/// Tracks the outcomes of requests, to check that reads are linearizable (§8) and that a refused
+/// proposal never takes effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requests {
     /// Proposals that were refused.
@@ -342,9 +343,10 @@ pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Ch
     check(removed_stay, "removed members never return", detail)
 }
 
-/// Checks that the state which `message` reveals is durable at its sender, whose disk holds
-/// `hard_state` and a log up to `last` (§5.1; thesis §3.8). A sender that has since reached a later
-/// term passes, because it may have replaced its vote and the end of its log.
+/// Checks that the sender persisted the term, vote or entries that `message` reports (§5.1; thesis
+/// §3.8). The sender's disk holds `hard_state` and a log up to `last`. The check passes if the
+/// sender has since reached a later term, because it may then have replaced its vote and the end of
+/// its log.
 pub fn revealed_is_durable(hard_state: &HardState, last: EntryId, message: &Message) -> Checked {
     let later = hard_state.term > message.term;
     let entered = hard_state.term >= message.term;
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn committed_entries_are_durable_in_order_and_equal() {
+    fn checker_rejects_unsynced_out_of_order_or_conflicting_commits() {
         let mut committed = Committed::default();
         assert!(committed.commit(id(1), &entry(1, 1), || false).is_err());
         assert!(committed.commit(id(1), &entry(1, 2), || true).is_err());
@@ -396,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_may_differ_only_after_the_last_common_id() {
+    fn checker_rejects_logs_that_differ_before_a_shared_entry() {
         let log = |terms: &[u64]| -> Vec<Entry> {
             (1..).zip(terms).map(|(index, term)| entry(*term, index)).collect()
         };
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_change_by_joint_consensus() {
+    fn checker_rejects_voter_changes_that_bypass_joint_consensus() {
         let voters = |ids: &[u64]| ids.iter().map(|raw| id(*raw)).collect::<BTreeSet<_>>();
         let simple = |ids| Configuration { voters: voters(ids), ..Configuration::default() };
         let before = Configuration { learners: voters(&[4]), ..simple(&[1, 2, 3]) };

@@ -34,7 +34,7 @@ impl StateEncoder<'_> {
             standing,
             rejoined,
             removal_notified,
-            // The model checker reports no addresses.
+            // Not encoded, because the model checker never reports peer addresses to a node.
             reached: _,
             pre_votes_refused,
             elections_unanswered,

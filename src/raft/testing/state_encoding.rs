@@ -3,8 +3,9 @@
 //! node is in `node_encoding`.
 //!
 //! Symmetry: the core treats all ids alike, with one exception. Of two members that request
-//! pre-votes with equal logs, the one with the lower id has priority. That touches no durable
-//! state, but a search that merges states up to renumbering sees such a race from one side only.
+//! pre-votes with equal logs, the one with the lower id has priority. This tie-break affects no
+//! durable state. However, a search that merges renumbered states explores only one of the two
+//! possible winners.
 
 use std::collections::BTreeSet;
 
@@ -46,8 +47,8 @@ impl Permutation {
 pub enum Ticks {
     /// Tick counters are encoded. Use this when time passes tick by tick.
     Count,
-    /// Tick counters are left out. Use this only when ticks go to leaders alone, and trigger
-    /// nothing but heartbeats.
+    /// Tick counters are left out of the encoding. Use this only if the model checker ticks no
+    /// member but a leader, and those ticks only trigger heartbeats.
     Ignore,
 }
 
@@ -167,7 +168,8 @@ impl<'a> StateEncoder<'a> {
             promoting,
             removed,
             removed_upto,
-            // Addresses affect no decision, since the model checker never calls `peer_reached`.
+            // Leave out the addresses. They affect no decision, since the model checker never calls
+            // `peer_reached`.
             addresses: _,
             attributes: _,
             directories,

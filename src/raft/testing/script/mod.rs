@@ -542,7 +542,7 @@ fn list(text: &str) -> Result<Vec<NodeId>, Box<dyn Error>> {
 }
 
 #[test]
-fn golden_scripts() {
+fn golden_scripts_produce_their_recorded_output() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/raft/testdata");
     let mut paths: Vec<_> = std::fs::read_dir(folder)
         .expect("the scripts lie beside the module")
