@@ -64,7 +64,7 @@ async fn data_survives_kill_stop_and_restart() {
 }
 
 #[tokio::test]
-async fn member_takes_little_disk_and_drop_deletes_it() {
+async fn data_directory_is_small_and_is_deleted_when_the_cluster_is_dropped() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(1).unwrap();
     client(cluster.endpoints().remove(0)).put(put(vec![7])).await.unwrap();
@@ -76,7 +76,7 @@ async fn member_takes_little_disk_and_drop_deletes_it() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn drop_ends_all_threads() {
+async fn dropping_the_cluster_ends_all_its_threads() {
     let _alone = ALONE.lock().await;
     // Count only the cluster's threads. The test runner names its threads after this binary or
     // after a test, and every test name contains an underscore.
@@ -106,7 +106,7 @@ async fn disk_error_is_returned() {
     let directory = cluster.member(0).data_dir().to_owned();
     fs::rename(&directory, directory.with_extension("moved")).unwrap();
     fs::write(&directory, "no directory").unwrap();
-    // The log fails when it needs its next segment.
+    // Writing the log fails only when the member has to create its next log segment.
     let deadline = Instant::now() + TIMEOUT;
     while cluster.member(0).is_running() {
         assert!(Instant::now() < deadline, "the member still runs despite the disk error");
@@ -140,7 +140,7 @@ async fn isolated_member_is_stale_until_it_is_healed() {
     assert_eq!(stale.get_ref().kvs[0].value.to_vec(), [1]);
     cluster.isolate(new).unwrap();
     assert_eq!(cluster.current_leader(), None);
-    // A task that waits for a leader does not hold up the faults of another one.
+    // While one task waits for a leader, another task can still restart and heal members.
     let waiting = tokio::spawn({
         let cluster = cluster.clone();
         async move { cluster.leader().await }
@@ -171,7 +171,7 @@ async fn wiped_members_are_rebuilt() {
 }
 
 #[tokio::test]
-async fn wiped_member_without_a_quorum_has_no_leader_and_can_be_stopped() {
+async fn wiped_member_can_be_stopped_while_the_cluster_has_no_quorum() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(3).unwrap();
     client(cluster.endpoints().remove(0)).put(put(vec![7])).await.unwrap();

@@ -87,7 +87,7 @@ impl Client {
         Self { recorder: Some(recorder.clone()), ..self.clone() }
     }
 
-    /// The recorder of its operations, if any.
+    /// The recorder of this client's operations, if any.
     pub fn recorder(&self) -> Option<&Recorder> {
         self.recorder.as_ref()
     }

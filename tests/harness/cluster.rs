@@ -275,7 +275,7 @@ impl Cluster {
         &self.clients
     }
 
-    /// The links, for a cluster that has them.
+    /// The proxies between the members. Panics if the cluster was started without them.
     pub fn net(&self) -> &Net {
         self.net.as_ref().expect("a cluster with links")
     }

@@ -47,7 +47,8 @@ impl Recorder {
         self.history().call(ClientId(id), now, request)
     }
 
-    /// Records the result. Any error but a refusal by the store leaves the outcome unknown.
+    /// Records an operation's result. After an error the outcome counts as unknown, unless the
+    /// store itself refused the request.
     pub fn returned<T>(
         &self,
         id: OperationId,

@@ -17,7 +17,7 @@ pub struct Lab {
     pub addr: String,
     /// The members' addresses for clients.
     pub endpoints: Vec<String>,
-    /// Holds the lab's log, and its own temporary directory.
+    /// The directory that holds the lab's log and the lab's temporary files.
     pub dir: TempDir,
 }
 

@@ -36,7 +36,7 @@ pub struct LatencyProbe {
 /// The results of one client.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// The kind of request and the member.
+    /// A label for the output, which names the kind of request and the member.
     pub who: String,
     /// The requests that were answered, in order.
     pub answers: Vec<Answer>,
@@ -52,7 +52,8 @@ pub struct Answer {
 }
 
 impl LatencyProbe {
-    /// Starts a client of `client`'s member. Its first write creates the key and is not counted.
+    /// Starts a latency probe against the member that `client` is connected to. The probe's first
+    /// write creates its key, and is not measured.
     pub async fn start(client: &Client, asks: Asks) -> Self {
         let (served, mut until) = mpsc::channel(1);
         let client = client.clone();

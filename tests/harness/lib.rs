@@ -63,7 +63,7 @@ pub async fn eventually<T>(what: &str, check: impl AsyncFnMut() -> Result<T, Str
     within(TIMEOUT, what, check).await
 }
 
-/// [`eventually`], with another limit.
+/// Like [`eventually`], but with the timeout `limit`.
 pub async fn within<T>(
     limit: Duration,
     what: &str,

@@ -33,9 +33,9 @@ pub enum Way {
 /// The state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
-    /// From the dialling member to the dialled one.
+    /// The link's behaviour for data from the dialling member to the dialled member.
     there: Way,
-    /// From the dialled member to the dialling one.
+    /// The link's behaviour for data from the dialled member to the dialling member.
     back: Way,
     /// Whether the link is cut: it resets open connections, and closes new ones at once.
     cut: bool,

@@ -120,7 +120,8 @@ impl Outcome {
     }
 }
 
-/// Reads the store at each revision of an unacknowledged write, which usually identifies the write.
+/// Reads the whole store at each revision that no acknowledged write accounts for. From these
+/// reads, the checker can usually tell which unacknowledged write created the revision.
 pub async fn settle_unclaimed(client: &Client, recorder: &Recorder) {
     for revision in recorder.told().unclaimed() {
         let request = pb::RangeRequest {
@@ -153,8 +154,8 @@ async fn find(client: &Client, key: &[u8], value: &[u8], revision: i64) {
     assert_eq!(found, Some((value, revision)), "member {} lost {request:?}", client.id);
 }
 
-/// Waits until all of `ids` hold the same local data: a write whose client gave up may still be in
-/// flight.
+/// Waits until the members `ids` hold the same local data. They may differ at first, because a
+/// write whose client gave up may still be in flight.
 pub async fn same_data(cluster: &Cluster, ids: &[u64]) {
     eventually(&format!("{ids:?} to hold the same data"), async || {
         let first = local_data(cluster.client(ids[0])).await?;

@@ -13,7 +13,7 @@ use super::usage;
 /// The number of log lines that a failed test prints per member.
 const LOG_LINES_SHOWN: usize = 120;
 
-/// Where a member runs and is reached.
+/// A member's addresses and network namespace.
 #[derive(Clone, Debug)]
 pub struct Site {
     /// `RAFT_PEER_LISTEN`.
@@ -43,13 +43,14 @@ fn program_under_test() -> PathBuf {
 pub struct Member {
     /// `RAFT_NODE_ID`.
     pub id: u64,
-    /// The real address of its peer port.
+    /// The address at which the member's peer port listens, not that of a proxy.
     pub peer_addr: String,
     /// The address of its client port.
     pub client_addr: String,
     /// `RAFT_DATA_DIR`.
     pub data_dir: PathBuf,
-    /// The binary that its next start runs: the one under test, unless a test sets another.
+    /// The binary for the member's next start. It is the binary under test, unless a test sets
+    /// another.
     pub program: PathBuf,
     log: PathBuf,
     namespace: Option<PathBuf>,

@@ -70,8 +70,8 @@ impl StallMeter {
     }
 }
 
-/// Sleeps and syncs in rounds until it is stopped. Returns `started` and the end time of each
-/// round.
+/// Alternately sleeps and syncs `file`, until `stopped` signals. Returns `started` and the end time
+/// of each round.
 fn sample(mut file: File, started: Instant, stopped: &mpsc::Receiver<()>) -> Vec<Instant> {
     let mut times = vec![started];
     loop {
@@ -84,14 +84,15 @@ fn sample(mut file: File, started: Instant, stopped: &mpsc::Receiver<()>) -> Vec
     }
 }
 
-/// The most by which a round exceeded `SAMPLE_INTERVAL`. Time before `since` does not count.
+/// The longest stall: the largest gap between two consecutive `times`, minus `SAMPLE_INTERVAL`.
+/// Time before `since` does not count.
 fn longest_delay(times: &[Instant], since: Option<Instant>) -> Duration {
     let length = |round: &[Instant]| round[1] - since.map_or(round[0], |at| at.max(round[0]));
     times.windows(2).map(length).max().unwrap_or_default().saturating_sub(SAMPLE_INTERVAL)
 }
 
 #[test]
-fn only_delays_after_the_start_of_a_cluster_count() {
+fn stall_measurement_ignores_delays_before_the_cluster_has_started() {
     let zero = Instant::now();
     let at = |ms| zero + Duration::from_millis(ms);
     let times = [0, 320, 340, 430].map(at);

@@ -6,18 +6,19 @@ use std::sync::OnceLock;
 
 use libtest_mimic::Trial;
 
-/// A sample runs 1/`SHARE` of the whole sweep.
+/// A quick run covers 1/`SHARE` of the seeds or cases of a full run.
 const SHARE: u64 = 50;
 
 static IS_WHOLE: OnceLock<bool> = OnceLock::new();
 
-/// Whether this process runs whole sweeps.
+/// Whether this process runs all seeds and cases of each test, rather than a sample.
 pub fn is_whole() -> bool {
     let is_asked = |word: String| word == "--include-ignored" || word == "--ignored";
     *IS_WHOLE.get_or_init(|| std::env::args().any(is_asked))
 }
 
-/// Turns sampling off. Commands other than tests call this.
+/// Makes this process run all seeds and cases, rather than a sample. Commands other than tests call
+/// this.
 pub fn make_whole() {
     IS_WHOLE.set(true).expect("no sweep has begun");
 }
@@ -27,13 +28,13 @@ pub fn size(whole: u64) -> u64 {
     if is_whole() { whole } else { whole.div_ceil(SHARE) }
 }
 
-/// The seeds to run: `0..whole`, or only the first of them in a sample.
+/// The seeds to run: `0..whole` in a full run, or only the start of that range in a quick run.
 pub fn seeds(whole: u64) -> Range<u64> {
     0..size(whole)
 }
 
-/// Makes `trial` run only in whole sweeps. Use it if the test needs every seed (for example to
-/// reach each coverage mark), or if one seed takes seconds without optimisation.
+/// Makes `trial` run only in full runs (`--include-ignored`). Use it if the test needs every seed
+/// (for example to reach each coverage mark), or if one seed takes seconds without optimisation.
 pub fn whole_only(trial: Trial) -> Trial {
     trial.with_ignored_flag(true).with_kind("whole sweep")
 }

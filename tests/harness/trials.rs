@@ -2,7 +2,7 @@
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
-/// The command line of the test binary, with one thread.
+/// Parses the test binary's command line, and makes the tests run on one thread.
 pub fn serial_arguments() -> Arguments {
     Arguments { test_threads: Some(1), ..Arguments::from_args() }
 }
@@ -13,8 +13,8 @@ pub fn all_are_required() -> bool {
     arguments.include_ignored || arguments.ignored
 }
 
-/// A test that cannot run if there is an `obstacle`. It is then ignored with that reason, or fails
-/// if [`all_are_required`].
+/// Creates a test. If `obstacle` gives a reason why the test cannot run, the test is ignored with
+/// that reason. If [`all_are_required`], it fails instead.
 pub fn unless(
     obstacle: Option<String>,
     name: &str,

@@ -6,13 +6,15 @@ use harness::{Cluster, Options, eventually};
 
 /// Heartbeat messages per second among three members, replies included.
 const HEARTBEATS: f64 = 80.0;
-/// The budget per second for all other messages. Any new periodic message must fit into it.
+/// The permitted number of messages per second other than heartbeats. Any new periodic message must
+/// fit into this budget.
 const ALL_OTHERS_MAX: f64 = 30.0;
 
 /// The measuring window. It covers the longest period of any periodic message.
 const WINDOW: Duration = Duration::from_secs(6);
 
-/// A slow machine sends fewer messages, not more, so it cannot make this test exceed the budget.
+/// Counts the messages between idle members. A slow machine cannot exceed the budget, because it
+/// sends fewer messages, not more.
 pub async fn idle_cluster_keeps_its_message_budget() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     cluster.settled().await;

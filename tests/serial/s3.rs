@@ -183,7 +183,8 @@ pub async fn deleted_prefix_is_found_and_undone_under_load() {
     assert_eq!(client.sure_value("/application").await.expect("a value"), b"written later");
     load.acknowledged(100).await;
     drop(load.stop().await);
-    // Besides the load, the archive shows only the undo's 19 batches.
+    // Apart from the background load, the only new writes in the archive must be the 19
+    // transactions of the `undo` command.
     let last = client.put("load/last", "v").await.expect("a write");
     archived(&mut cluster, last).await;
     let (_, log) = command(&mut cluster, &["log", "--since", &(later + 1).to_string()]);

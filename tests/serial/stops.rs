@@ -9,8 +9,8 @@ use harness::{Cluster, Load, Options, TIMEOUT, despite_stalls, http, in_time};
 /// is margin for a busy machine. Without a transfer, a whole election timeout would pass.
 const GAP_MAX: Duration = Duration::from_secs(2);
 
-/// Bounds a stop with a grace period of 1 s. A stop that waited for a pending write would last
-/// until the request timeout of 7 s.
+/// The longest that a member may take to stop with a grace period of 1 s. A stop that waited for a
+/// pending write would last until the request timeout of 7 s.
 const SHORT_STOP_MAX: Duration = Duration::from_secs(4);
 
 pub async fn start_and_planned_stop_log_few_lines() {

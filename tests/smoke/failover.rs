@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use harness::{Client, Cluster, Load, Options, TIMEOUT, eventually, within};
 
-/// Without a leader, a request waits a moment for one and is then refused.
+/// The deadline for a refusal. A member without a leader waits briefly for an election, and then
+/// refuses the request.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -61,27 +61,27 @@ async fn opened(format: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_392f18e_opens_with_all_data() {
+async fn data_directory_written_by_commit_392f18e_opens_with_all_data() {
     opened("392f18e").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_c4bd72d_opens_with_all_data() {
+async fn data_directory_written_by_commit_c4bd72d_opens_with_all_data() {
     has_lease_and_user(opened("c4bd72d").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_fb6fc0d_opens_with_all_data() {
+async fn data_directory_written_by_commit_fb6fc0d_opens_with_all_data() {
     has_lease_and_user(opened("fb6fc0d").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_77bbb127_opens_with_all_data() {
+async fn data_directory_written_by_commit_77bbb127_opens_with_all_data() {
     has_lease_and_user(opened("77bbb127").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_a9044437_opens_with_all_data() {
+async fn data_directory_written_by_commit_a9044437_opens_with_all_data() {
     has_lease_and_user(opened("a9044437").await).await;
 }
 

@@ -16,8 +16,8 @@ async fn member_removed_while_down_exits_on_return() {
     assert_eq!(cluster.settled().await, new, "the removed member must cause no election");
 }
 
-/// The removed member joined later, so its address is only in the log, and its vote is needed until
-/// the cluster has left the joint configuration.
+/// This removal is a special case for two reasons. The member is not an initial member, so only the
+/// log has its address. And its vote is needed until the cluster has left the joint configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joined_member_can_be_removed_from_a_cluster_of_two() {
     let mut cluster = Cluster::start(Options::single()).await;

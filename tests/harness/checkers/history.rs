@@ -106,7 +106,7 @@ pub enum Outcome {
 pub struct Operation {
     /// The client that sent it.
     pub client: ClientId,
-    /// The identity that it was sent with.
+    /// The identity that the request was sent with.
     pub sender: Sender,
     /// When it was sent.
     pub called: Time,

@@ -51,7 +51,7 @@ pub fn check_within(history: &History, steps_max: usize) -> Verdict {
     undecided.unwrap_or(Verdict::Linearizable)
 }
 
-/// Describes the operation whose response cannot be placed, and the operations around it.
+/// Describes the operation whose response fits no linearization, and the operations around it.
 fn explain(history: &History, key: &Bytes, calls: &[Call]) -> String {
     let answered = calls.iter().filter(|call| call.returned.is_some());
     let last =
@@ -130,7 +130,8 @@ fn txn_keys(txn: &TxnRequest, keys: &mut BTreeSet<Bytes>) {
     }
 }
 
-/// Projects an operation onto the register `key`, if it touches that key.
+/// Reduces an operation to its reads and writes of `key`. Returns `None` if it does not touch that
+/// key.
 fn call(key: &Bytes, at: usize, operation: &Operation) -> Option<Call> {
     let branches = match &operation.outcome {
         Outcome::Returned { answer, .. } => vec![answered(key, &operation.request, answer)],
@@ -174,7 +175,7 @@ fn answered(key: &Bytes, request: &Request, answer: &Answer) -> Branch {
     accesses.branch
 }
 
-/// The reads and writes of one key, in the order of an operation's parts.
+/// Collects one operation's reads and writes of a single key, in execution order.
 struct KeyAccesses<'a> {
     key: &'a Bytes,
     branch: Branch,

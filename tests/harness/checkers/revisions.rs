@@ -82,7 +82,7 @@ fn events(operations: &[Operation]) -> Vec<Event> {
     events.into_iter().map(|(_, event)| event).collect()
 }
 
-/// The state of a sweep over the events in time order.
+/// The checker's state while it walks through all calls and returns in time order.
 struct Sweep<'a> {
     operations: &'a [Operation],
     timeline: &'a Timeline,
@@ -90,7 +90,7 @@ struct Sweep<'a> {
     made: Vec<Option<usize>>,
     /// For each operation, the position in the timeline that was assigned to it.
     places: Vec<usize>,
-    /// The latest position that the store is known to have reached.
+    /// The latest position in the timeline of states that the store is known to have reached.
     floor: usize,
     /// The operation whose response proves that the store has reached `floor`.
     known_by: Option<usize>,
@@ -138,8 +138,8 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// For an operation that created no revision, finds the first position that explains its
-    /// response.
+    /// For an operation that created no revision, finds the first state in the timeline that would
+    /// give its response.
     fn find(&self, at: usize, end: Time, answer: &Answer) -> Result<usize, String> {
         let operation = &self.operations[at];
         let all = match answer.revision() {

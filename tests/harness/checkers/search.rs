@@ -79,14 +79,14 @@ impl Branch {
     }
 }
 
-/// One operation, projected onto the register.
+/// One operation, reduced to its reads and writes of a single key (the register).
 #[derive(Clone, Debug)]
 pub struct Call {
     /// When the call began.
     pub called: Time,
     /// When the call returned. If `None`, it may take effect at any time after it began, or never.
     pub returned: Option<Time>,
-    /// Its possible executions: exactly one if it was answered.
+    /// The call's possible executions. An answered call has exactly one.
     pub branches: Vec<Branch>,
     /// The index of the operation in the history.
     pub operation: usize,
@@ -103,8 +103,8 @@ pub enum Found {
     GaveUp,
 }
 
-/// Removes the unanswered writes whose value no other call can have read. No valid order needs
-/// them, and the search would try them at very many positions.
+/// Removes each unanswered write if no other call can have read its value. A linearization never
+/// needs such a write, and the search would try it at very many positions.
 pub fn without_unseen(calls: Vec<Call>) -> Vec<Call> {
     let seen = |value: Option<&Bytes>, but: usize| {
         calls.iter().enumerate().filter(|(at, _)| *at != but).any(|(_, call)| {
@@ -126,7 +126,8 @@ pub fn without_unseen(calls: Vec<Call>) -> Vec<Call> {
     kept.filter(|call| !call.branches.is_empty()).collect()
 }
 
-/// The shortest prefix of the responses, in time order, that has no valid order.
+/// Shrinks a non-linearizable history to its shortest prefix in time that is still not
+/// linearizable.
 pub fn shortest_failure(calls: &[Call], steps_max: usize) -> Vec<Call> {
     let mut ends: Vec<Time> = calls.iter().filter_map(|call| call.returned).collect();
     ends.sort_unstable();
@@ -172,7 +173,7 @@ enum Entry {
     Return(usize),
 }
 
-/// A placed call, with the state needed to backtrack.
+/// A call that the search has added to its candidate order, with the state needed to backtrack.
 struct Placed {
     entry: usize,
     branch: usize,
@@ -213,13 +214,13 @@ struct Search<'a> {
     placed: Vec<Placed>,
     fingerprint: u128,
     tried: HashSet<(u128, Option<Bytes>)>,
-    /// The number of answered calls that are not placed yet.
+    /// The number of answered calls that the search has yet to add to its order.
     unplaced: usize,
     /// The index of the entry to try next.
     at: usize,
-    /// The first branch of that entry's call that is yet to be tried.
+    /// The index of the next possible execution (branch) to try for the call at `at`.
     branch: usize,
-    /// Whether only the entry `at` needs to be tried at this position.
+    /// Whether the call at index `at` is the only candidate for the next position in the order.
     forced: bool,
     first_turn: Turn,
     turn: Turn,
@@ -277,7 +278,7 @@ impl<'a> Search<'a> {
         self.branch = 0;
     }
 
-    /// Finds the first answered, read-only call that can be placed here.
+    /// Finds the first answered, read-only call that can come next in the order.
     fn matching_read(&self, first: usize) -> Option<usize> {
         let mut at = first;
         while let Some(Entry::Call(number)) = self.entries.get(at) {
@@ -293,7 +294,8 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Places a call, skips one, or backtracks. Returns false when the search is exhausted.
+    /// Takes one search step: appends a call to the candidate order, skips a call, or backtracks.
+    /// Returns false when the search is exhausted.
     fn step(&mut self) -> bool {
         match self.entries.get(self.at) {
             Some(Entry::Call(number)) => {
@@ -389,7 +391,8 @@ impl<'a> Search<'a> {
         self.previous[after] = before;
     }
 
-    /// Undoes the last `unlink` that was not undone.
+    /// Puts the entry `at` back into the linked list. Entries must be put back in the reverse order
+    /// of their removal.
     fn relink(&mut self, at: usize) {
         let (before, after) = (self.previous[at], self.next[at]);
         self.next[before] = at;

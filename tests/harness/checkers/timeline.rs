@@ -21,7 +21,7 @@ use super::model::{self, Model, State};
 /// the first entry, except for commands that were denied permission.
 pub type Log = [(i64, Command)];
 
-/// Maximum number of responses computed before the search gives up.
+/// Maximum number of expected responses that the search computes before it gives up.
 const ANSWERS_MAX: usize = 2_000_000;
 
 /// One state that the store went through.
@@ -29,7 +29,7 @@ const ANSWERS_MAX: usize = 2_000_000;
 pub struct Step {
     /// The state.
     pub state: State,
-    /// The operation that led to it, if it is known.
+    /// The operation that led to this state, if it is known.
     pub owner: Option<usize>,
 }
 
@@ -70,7 +70,7 @@ impl Timeline {
         from..to
     }
 
-    /// Whether `operation` gets `answer` in the state at `place`.
+    /// Whether `operation`, executed at timeline position `place`, returns `answer`.
     pub fn explains(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let state = self.steps[place].state;
         let hidden = self.maybe_compacted.iter().filter(|target| {
@@ -82,15 +82,16 @@ impl Timeline {
             .any(|expected| same(&expected, answer))
     }
 
-    /// Whether `operation` gets `answer` in the state at `place`, and changes no users or roles.
+    /// Whether `operation`, executed at timeline position `place`, returns `answer` and leaves
+    /// users and roles unchanged.
     pub fn explains_unchanged(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let may_administer = matches!(operation.request, Request::Write(Command::Auth(_)));
         let administers = || self.model.outcome(self.steps[place].state, operation).administers;
         self.explains(place, operation, answer) && !(may_administer && administers())
     }
 
-    /// Whether `operation`, which got `answer`, can be the change of users or roles that led to the
-    /// state at `place`. Operations with equal requests and responses are interchangeable.
+    /// Whether `operation`, with its `answer`, can be the auth change that produced the state at
+    /// timeline position `place`. Operations with equal requests and responses are interchangeable.
     pub fn administered(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let Request::Write(Command::Auth(asked)) = &operation.request else { return false };
         let Some(before) = place.checked_sub(1) else { return false };
@@ -154,21 +155,21 @@ pub fn build(history: &History, log: Option<&Log>) -> Result<Timeline, Verdict> 
 
 struct Builder<'a> {
     operations: &'a [Operation],
-    /// For each revision from 2 on, the operation that claims it.
+    /// For each revision from 2 on, the operation whose response says that it created the revision.
     claims: BTreeMap<i64, usize>,
     /// The command that made each revision, according to the log.
     logged: Option<BTreeMap<i64, &'a Command>>,
-    /// Writes without an answer, by the time of their calls.
+    /// The writes that got no response, sorted by their start time.
     unknown: Vec<usize>,
     used: Vec<bool>,
-    /// Responses that change nothing, by their revision.
+    /// The answered operations that changed nothing, keyed by the revision in their response.
     answered: BTreeMap<i64, Vec<usize>>,
     /// Historical reads, by the revision that they asked for.
     past: BTreeMap<i64, Vec<usize>>,
     /// The keys and values in responses, by their `mod_revision`. An omitted value is empty.
     seen: BTreeMap<i64, Vec<(&'a Bytes, &'a Bytes)>>,
-    /// Changes that create no revision, by the revision at which they applied, with their operation
-    /// if known.
+    /// Compactions and auth changes, which create no revision. The key is the store's revision when
+    /// they were applied. Each comes with the index of its operation, if that is known.
     unnumbered: BTreeMap<i64, Vec<(Unnumbered, Option<usize>)>>,
     maybe_compacted: Vec<i64>,
     first: State,
@@ -276,7 +277,8 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Takes the unanswered writes from the log, and checks that it contains the answered ones.
+    /// Takes the unanswered writes from the log, and checks that the log contains all answered
+    /// writes.
     fn read_log(&mut self, log: &'a Log) -> Result<(), Verdict> {
         let mut logged = BTreeMap::new();
         let mut now = self.first;
@@ -358,8 +360,9 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Assigns the next revision to the first candidate that explains all responses at that
-    /// revision, starting at index `from`. Returns the index of that candidate.
+    /// Guesses which operation created the next revision. Tries the candidates from index `from`
+    /// on, and takes the first that is consistent with all responses at that revision. Returns the
+    /// index of that candidate.
     fn advance(&mut self, from: usize) -> Option<usize> {
         let revision = self.timeline.model.keys.revision() + 1;
         let before = self.before(revision);
@@ -387,7 +390,8 @@ impl<'a> Builder<'a> {
         None
     }
 
-    /// Why the operation `maker`, with `outcome`, cannot have made `revision`. `None` if it can.
+    /// Explains why the operation at index `maker` cannot have created `revision`, given its
+    /// `outcome` in the model. Returns `None` if it can have.
     fn misfit(&self, revision: i64, maker: usize, outcome: &model::Outcome) -> Option<String> {
         let Operation { request, .. } = &self.operations[maker];
         let expected = &outcome.answer;
@@ -402,7 +406,8 @@ impl<'a> Builder<'a> {
         let unseen = |(key, value): &&(&Bytes, &Bytes)| {
             let now = outcome.changes.iter().rfind(|(changed, _)| changed == *key);
             let now = now.and_then(|(_, now)| now.as_ref());
-            // An empty value matches any value, because a response may omit values.
+            // An empty value in a response matches any stored value, because a response may omit
+            // values.
             now.is_none_or(|kv| kv.value != **value && !value.is_empty())
         };
         let (key, value) = self.seen.get(&revision)?.iter().find(unseen)?;
@@ -443,7 +448,7 @@ impl<'a> Builder<'a> {
         earlier.fold(first, |state, (change, _)| state.after(*change))
     }
 
-    /// Checks that the store could give every response that names this revision.
+    /// Checks that the model can reproduce every response whose revision is `first.revision`.
     fn check_answers(&mut self, first: State) -> Result<(), String> {
         let revision = first.revision;
         self.check_past(revision)?;
@@ -473,8 +478,9 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Checks later historical reads of this revision now, so that a wrong guess is pruned at once.
-    /// They are compared again, in full, when their own revision is reached.
+    /// Checks the historical reads that asked for `revision`. Doing so early lets the search
+    /// discard a wrong guess at once. The reads are checked again, in full, at the later revision
+    /// at which they were answered.
     fn check_past(&mut self, revision: i64) -> Result<(), String> {
         // Use the initial state, in which authentication is off. The read's permission depends on
         // when it was called, not on the revision that it reads.

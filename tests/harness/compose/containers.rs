@@ -21,8 +21,9 @@ pub const PREFERRED: u64 = 1;
 /// The network that Raft runs over.
 const PEERS: &str = "raft_peers";
 
-/// The compose arguments that remove everything, including the members of the profiles. They skip
-/// the graceful stop, because no data is kept and the last leader would wait for a successor.
+/// The compose arguments that remove everything, including the members in optional compose
+/// profiles. `--timeout=0` skips the graceful stop, because no data is kept and the last leader
+/// would wait for a successor.
 const DOWN: [&str; 6] =
     ["--profile=grow", "--profile=replica", "down", "--volumes", "--remove-orphans", "--timeout=0"];
 

@@ -39,8 +39,8 @@ pub async fn all_probes_agree(containers: &Containers) {
     wait_for_correct_probes(containers, &containers.ids(), Probes::All).await;
 }
 
-/// Waits until the probes of these members, except `docker exec`, report that they are ready and
-/// which one leads.
+/// Waits until the health probes of the members `ids` report readiness and the correct leader.
+/// Skips the probe that needs `docker exec`.
 pub async fn probes_report_leader(containers: &Containers, ids: &[u64]) {
     wait_for_correct_probes(containers, ids, Probes::Light).await;
 }

@@ -84,8 +84,8 @@ async fn empty_store(client: &Client) -> i64 {
 /// A member's own revision and data.
 type Held = (i64, Vec<KeyValue>);
 
-/// A member's local data, once it is the same before and after a linearizable read. It may still
-/// change at first, because abandoned writes may be in flight.
+/// Returns a member's local data once it is stable, that is, equal before and after a linearizable
+/// read. The data may change at first, because writes whose clients gave up may still be in flight.
 async fn held_by(client: &Client) -> Held {
     eventually(&format!("the data of member {} to stop changing", client.id), async || {
         let before = local_data(client).await?;

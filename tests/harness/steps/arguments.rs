@@ -1,4 +1,4 @@
-//! Rules for the arguments of both programs.
+//! Checks of the command-line arguments that apply to both `raft-node` and `raft-drill`.
 
 use std::any::TypeId;
 use std::path::PathBuf;

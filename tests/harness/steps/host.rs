@@ -19,7 +19,7 @@ pub struct Host {
     pub peer_addr: String,
     /// The URL scheme of both ports. For `https`, `flags` must name the certificates.
     pub scheme: &'static str,
-    /// Flags other than its name, directory and addresses.
+    /// The member's flags, except those for its name, directory and addresses.
     pub flags: Vec<String>,
     /// Environment variables for raft-node. etcd does not get them.
     pub variables: Vec<(&'static str, String)>,
@@ -43,12 +43,12 @@ impl Host {
         }
     }
 
-    /// Its entry in `--initial-cluster`.
+    /// This host's entry in `--initial-cluster`.
     pub fn entry(&self) -> String {
         format!("{}={}://{}", self.name, self.scheme, self.peer_addr)
     }
 
-    /// Another host with the same directory.
+    /// Creates another host that uses this host's data directory.
     #[must_use]
     pub fn sharing(&self, name: &str) -> Self {
         let mut other = Self::new(self.data_dir.parent().expect("a root"), name);

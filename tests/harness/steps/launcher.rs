@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use crate::tls::Files;
 use crate::{Client, Member, eventually, free_port};
 
-/// A member with the flags that every deployment has.
+/// A member started with the etcd flags that every deployment sets.
 pub struct Launched {
     pub member: Member,
     pub name: String,

@@ -3,7 +3,8 @@
 use std::fs::File;
 use std::io::Write;
 
-/// Records that `commands` have run, in the page's own spelling. Does nothing outside `.ci/run`.
+/// Records that a test has run `commands`, which must be spelt as in the manual. Does nothing
+/// outside `.ci/run`.
 pub fn record(commands: &str) {
     let Some(path) = std::env::var_os("COMMAND_RECORD") else { return };
     let mut file = File::options().append(true).open(path).expect("open COMMAND_RECORD");

@@ -11,7 +11,7 @@ use scenarios::{of_the_earlier_release, release};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn rolling_upgrade_from_and_back_to_earlier_release() {
+async fn rolling_upgrade_and_rollback_work_with_release_0_1_0() {
     scenarios::upgrade_and_downgrade_under_load(release("EARLIER_NODE")).await;
 }
 
@@ -35,55 +35,55 @@ async fn log_segments_are_compatible_with_earlier_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the build of fb6fc0d"]
-async fn rolling_upgrade_from_and_back_to_earlier_release_fb6fc0d() {
+async fn rolling_upgrade_and_rollback_work_with_commit_fb6fc0d() {
     scenarios::upgrade_and_downgrade_under_load(release("FB6FC0D_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the build of fb6fc0d"]
-async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_earlier_release() {
+async fn emptied_members_are_rebuilt_when_some_members_run_commit_fb6fc0d() {
     scenarios::emptied_members_are_rebuilt(release("FB6FC0D_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn joins_work_in_both_directions_with_earlier_release() {
+async fn members_join_in_both_directions_between_this_release_and_0_1_0() {
     scenarios::members_join_across_releases(release("EARLIER_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn rolling_upgrade_from_and_back_to_second_release() {
+async fn rolling_upgrade_and_rollback_work_with_release_0_2_0() {
     scenarios::upgrade_and_downgrade_under_load(release("SECOND_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_second_release() {
+async fn emptied_members_are_rebuilt_when_some_members_run_release_0_2_0() {
     scenarios::emptied_members_are_rebuilt(release("SECOND_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn joins_work_in_both_directions_with_second_release() {
+async fn members_join_in_both_directions_between_this_release_and_0_2_0() {
     scenarios::members_join_across_releases(release("SECOND_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn rolling_upgrade_from_and_back_to_third_release() {
+async fn rolling_upgrade_and_rollback_work_with_release_0_3_0() {
     scenarios::upgrade_and_downgrade_under_load(release("THIRD_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_third_release() {
+async fn emptied_members_are_rebuilt_when_some_members_run_release_0_3_0() {
     scenarios::emptied_members_are_rebuilt(release("THIRD_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn joins_work_in_both_directions_with_third_release() {
+async fn members_join_in_both_directions_between_this_release_and_0_3_0() {
     scenarios::members_join_across_releases(release("THIRD_NODE")).await;
 }
 
@@ -91,7 +91,7 @@ async fn joins_work_in_both_directions_with_third_release() {
 /// can be its leader, and the replica keeps its role.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn replica_shares_a_cluster_with_second_release() {
+async fn replica_keeps_its_role_under_a_leader_of_release_0_2_0() {
     let earlier = release("SECOND_NODE");
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     cluster.join(4, &[2, 3], &[("RAFT_ROLE", "replica")]);

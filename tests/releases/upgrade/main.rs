@@ -7,7 +7,7 @@ use scenarios::release;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn rolling_upgrade_from_and_back_to_previous_release() {
+async fn rolling_upgrade_and_rollback_work_with_the_previous_release() {
     scenarios::upgrade_and_downgrade_under_load(release("PREVIOUS_NODE")).await;
 }
 
@@ -31,18 +31,18 @@ async fn log_segments_are_compatible_with_previous_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_previous_release() {
+async fn emptied_members_are_rebuilt_when_some_members_run_the_previous_release() {
     scenarios::emptied_members_are_rebuilt(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn joins_work_in_both_directions_with_previous_release() {
+async fn members_join_in_both_directions_between_this_and_the_previous_release() {
     scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn upgraded_member_stops_old_member_after_previous_release_forced_a_cluster() {
+async fn member_left_out_of_a_forced_cluster_exits_when_it_meets_an_upgraded_member() {
     forced::upgraded_member_stops_old_machine(release("PREVIOUS_NODE")).await;
 }
