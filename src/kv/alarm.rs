@@ -20,7 +20,7 @@ pub const ALARMS_MAX: usize = 1024;
 /// The active alarms.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Alarms {
-    /// Each alarm, and whether it is automatic.
+    /// Each active alarm, and whether a member raised it automatically (`true`) or a client did.
     raised: BTreeMap<Alarm, bool>,
 }
 
@@ -61,7 +61,7 @@ impl Alarms {
             AlarmAction::Raise if self.insert(alarm, automatic) => Ok(vec![alarm]),
             AlarmAction::Raise => Err(Error::TooManyAlarms),
             AlarmAction::Clear => {
-                // An automatic request cannot clear an alarm that a client raised.
+                // A member's automatic request cannot clear an alarm that a client raised.
                 let active = self.raised.get(&alarm).copied();
                 if active.is_none_or(|was_automatic| automatic && !was_automatic) {
                     return Ok(Vec::new());

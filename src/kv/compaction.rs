@@ -55,8 +55,8 @@ impl Store {
     }
 
     /// Adds up the bytes that the compaction discards, examining up to `budget` changes. Returns
-    /// true when all are counted. With equal budgets, bytes are counted before `sweep_step` frees
-    /// them.
+    /// true when all are counted. Given the same budget as `sweep_step`, this counts each version
+    /// before `sweep_step` frees it.
     fn count_step(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             let Some((at, change)) = self.next_uncounted() else { return true };

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use super::alarm::Alarms;
 use super::types::{Alarm, AlarmKind, HashCheckRequest, HashReportRequest};
 
-/// The maximum number of members in one check.
+/// The maximum number of members in one hash check.
 pub(super) const CHECKED_MEMBERS_MAX: usize = 128;
 
 /// A hash check in progress, and the hashes reported so far.
 #[derive(Debug)]
 pub(super) struct HashCheck {
-    /// The log index of the command that started the check.
+    /// The log index of the command that started the hash check.
     pub(super) id: u64,
     /// The members that have to report.
     pub(super) members: Vec<u64>,
@@ -29,7 +29,7 @@ pub(super) struct HashCheck {
 }
 
 impl HashCheck {
-    /// Starts a check for `request`, which is at log index `index`.
+    /// Starts a hash check for `request`, which is at log index `index`.
     pub(super) fn new(request: &HashCheckRequest, index: u64) -> Self {
         let mut members = request.members.clone();
         members.sort_unstable();

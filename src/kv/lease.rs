@@ -60,7 +60,7 @@ pub enum LeaseChange {
 }
 
 impl LeaseChange {
-    /// The changes that `command` makes if it is applied without an error.
+    /// The lease changes that `command` makes if it is applied without an error.
     pub fn of(command: &Command) -> Vec<Self> {
         match command {
             Command::LeaseGrant(request) => {
@@ -82,7 +82,8 @@ impl LeaseChange {
         }
     }
 
-    /// The change to report in place of `self` if an alarm has rejected the command.
+    /// The lease change to report instead of `self` if an active alarm blocked the command. Only a
+    /// blocked revocation is reported.
     pub fn forbidden(self) -> Option<Self> {
         match self {
             Self::Revoked(id) => Some(Self::NotRevoked(id)),

@@ -208,9 +208,9 @@ impl Machine {
         self.store.revoke_oldest_pins()
     }
 
-    /// Takes the scan that computes this member's hash for the check in progress. Returns `None` if
-    /// the scan was already taken, or if a snapshot was loaded after the check began. In the latter
-    /// case this member reports no hash.
+    /// Takes the scan that computes this member's hash for the corruption check in progress.
+    /// Returns `None` if the scan was already taken, or if a snapshot was loaded after the check
+    /// began. In the latter case this member reports no hash.
     pub fn take_hash_check(&self) -> Option<HashCheckScan> {
         self.hash_check.locked().take()
     }
@@ -248,7 +248,7 @@ fn response_without_keys(command: &Command, store: &Store, notes: Notes) -> Resp
             Response::Auth(AuthResponse { revision, auth_revision, answer: notes.auth })
         }
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => {
-            unreachable!("the response to a write is built from its outline")
+            unreachable!("`response_without_keys` was called for a put, deletion or transaction")
         }
     }
 }

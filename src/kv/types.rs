@@ -161,13 +161,13 @@ pub enum CompareResult {
 /// The field that is compared, and the given value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CompareTarget {
-    /// The version. A missing key has 0.
+    /// Compares the key's version, which is 0 for a missing key.
     Version(i64),
-    /// The creation revision. A missing key has 0.
+    /// Compares the key's creation revision, which is 0 for a missing key.
     Create(i64),
-    /// The modification revision. A missing key has 0.
+    /// Compares the key's modification revision, which is 0 for a missing key.
     Mod(i64),
-    /// The value. Every value comparison fails for a missing key.
+    /// Compares the key's value. Every value comparison fails for a missing key.
     Value(Bytes),
     /// The lease. A missing key has 0.
     Lease(i64),
@@ -293,7 +293,7 @@ pub struct LeaseGrantRequest {
 /// The response to a [`LeaseGrantRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseGrantResponse {
-    /// The revision of the store, which a grant does not change.
+    /// The current revision of the store. Granting a lease does not change it.
     pub revision: i64,
     /// The lease.
     pub id: LeaseId,
@@ -339,7 +339,7 @@ pub struct LeaseCheckpointRequest {
 /// The response to a [`LeaseCheckpointRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseCheckpointResponse {
-    /// The revision of the store, which a checkpoint does not change.
+    /// The current revision of the store. A lease checkpoint does not change it.
     pub revision: i64,
 }
 
@@ -419,7 +419,7 @@ pub struct HashReportRequest {
 /// The response to a [`HashReportRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HashReportResponse {
-    /// The revision of the store, which a report does not change.
+    /// The current revision of the store. A hash report does not change it.
     pub revision: i64,
 }
 

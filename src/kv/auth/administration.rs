@@ -103,7 +103,7 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             auth.set_user(name, Some(user));
             auth.bump_revision();
         }
-        other => unreachable!("{other:?} changes no user"),
+        other => unreachable!("expected a request that changes a user, got {other:?}"),
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ fn change_role(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             removed.ok_or(Error::PermissionNotGranted)?;
             auth.set_role(name, Some(role));
         }
-        other => unreachable!("{other:?} changes no role"),
+        other => unreachable!("expected a request that changes a role, got {other:?}"),
     }
     auth.bump_revision();
     Ok(())

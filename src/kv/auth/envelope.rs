@@ -14,7 +14,8 @@ use crate::kv::command::codec::{DecodeError, Reader, put_bytes, put_u64};
 
 use super::super::command::Command;
 
-/// The values of the format version byte, one for each kind of principal.
+/// The values of a command's first byte, its format version. The byte also says on whose behalf the
+/// command was proposed: an anonymous client, a user or a member.
 const OF_NOBODY: u8 = 1;
 const OF_USER: u8 = 2;
 const OF_MEMBER: u8 = 3;
@@ -43,7 +44,8 @@ impl Default for Principal {
     }
 }
 
-/// A command with its principal, as stored in the log.
+/// A command as stored in the log, together with the user or member on whose behalf it was
+/// proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
     /// On whose behalf the command was proposed.

@@ -229,7 +229,8 @@ pub struct AuthSwitch(Arc<AtomicU64>);
 impl AuthSwitch {
     /// The auth revision while authentication is on, and none while it is off.
     pub fn revision(&self) -> Option<u64> {
-        // A client sees its own auth change here: `follow` runs before the response is sent.
+        // This value already reflects every acknowledged auth change, because `follow` updates it
+        // before the response is sent.
         let revision = self.0.load(Ordering::Acquire);
         (revision > 0).then_some(revision)
     }

@@ -63,8 +63,8 @@ impl<'a, I: Iterator<Item = &'a Ranges> + Clone> Union<I> {
         self.0.clone().find_map(|ranges| ranges.around(key))
     }
 
-    /// Whether the union is contiguous from `start` up to a key that satisfies `is_enough`, or up
-    /// to the end of the key space.
+    /// Whether the ranges cover every key from `start` on without a gap, until a range ends at a
+    /// key that satisfies `is_enough` or has no end.
     fn reaches(&self, start: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> bool {
         let mut found = self.around(start);
         while let Some(range) = found {

@@ -119,7 +119,7 @@ pub enum AuthRequest {
         name: String,
         /// The first key of the permission, exactly as it was granted.
         key: Bytes,
-        /// The end of its range, exactly as it was granted.
+        /// The end of the permission's key range, exactly as it was granted.
         range_end: Bytes,
     },
 }
@@ -184,7 +184,7 @@ impl AuthAnswer {
 /// The response to an [`AuthRequest`], with an answer of type `A`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthResponse<A = AuthAnswer> {
-    /// The revision of the store, which users and roles do not change.
+    /// The current revision of the store. Changes to users and roles do not raise it.
     pub revision: i64,
     /// The auth revision.
     pub auth_revision: u64,

@@ -180,7 +180,8 @@ impl Command {
             | Self::HashReport(_) => true,
             Self::DeleteRange(request) => request.range_end.is_empty(),
             Self::Txn(request) => txn_names_its_keys(request),
-            // An auth request may update or list any number of users, however small it is.
+            // The size of these commands does not bound their work. For example, a small auth
+            // request may update or list any number of users.
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::Auth(_) => false,
         }
     }

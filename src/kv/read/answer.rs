@@ -56,7 +56,7 @@ impl Answer {
 }
 
 /// The command was applied, but the keys of its response can no longer be read: a snapshot has
-/// replaced the store, or the pin on their history was revoked.
+/// replaced the store, or the history that held those keys was freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the response was lost when a snapshot replaced the store")]
 pub struct AnswerLost;
@@ -106,7 +106,8 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    /// Whether `command` needs an estimate: one of its operations may return more than one key.
+    /// Whether the response size of `command` must be estimated, because one of its operations may
+    /// return more than one key.
     pub fn is_due(command: &Command) -> bool {
         match command {
             Command::Put(_)
@@ -223,8 +224,8 @@ impl Ranges {
         ranges
     }
 
-    /// Creates the ranges without a pin. The caller must finish or pin them before the store
-    /// changes.
+    /// Groups `scans` without pinning their history against compaction. The caller must finish or
+    /// pin them before the store changes.
     fn unpinned(scans: Vec<RangeScan>) -> Self {
         Self { pin: None, scans, done: 0, done_bytes: 0 }
     }
@@ -238,8 +239,8 @@ impl Ranges {
         self.pin = floor.map(|floor| store.pins.pin(floor));
     }
 
-    /// Whether the remaining ranges can still be read from `store`: none is left, or the pin is
-    /// still valid there.
+    /// Whether the scans can continue in `store`. True if all have finished, or if their history is
+    /// still pinned in that store.
     pub(super) fn are_of(&self, store: &Store) -> bool {
         self.done == self.scans.len() || self.pin.as_ref().is_some_and(|pin| pin.is_of(&store.pins))
     }

@@ -12,8 +12,8 @@ use crate::kv::store::key::Key;
 use crate::kv::store::key_map::Bounds;
 use crate::kv::store::revision::Revision;
 
-/// A count in progress. The result is `total` plus `sign` times the number of keys from `begin` to
-/// `end`.
+/// The state of counting the keys of a range in steps. The result is `total` plus `sign` times the
+/// number of keys from `begin` to `end`.
 #[derive(Debug)]
 pub(super) struct Count {
     total: i64,

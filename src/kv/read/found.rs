@@ -9,7 +9,7 @@ use crate::kv::types::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, Response, ResponseOp, TxnResponse,
 };
 
-/// The approximate number of keys in a piece.
+/// The approximate number of keys in each of the pieces into which a long read result is divided.
 pub(super) const PIECE_KEYS: usize = 4096;
 
 /// The keys that a read has found, in order.
@@ -41,7 +41,7 @@ impl Found {
         self.pieces.last().and_then(|piece| piece.0.last()).map(Version::key)
     }
 
-    /// The memory that these references keep in use if the store drops all of the keys.
+    /// The memory that this result would keep allocated if the store dropped all of these keys.
     pub fn held_bytes(&self) -> u64 {
         self.held_bytes
     }

@@ -156,11 +156,11 @@ impl HashScan {
     }
 }
 
-/// The scan with which a member computes its hash for a check (see `corruption`). It pins the
-/// history that it needs.
+/// The scan with which a member computes its hash for a corruption check (see `corruption`). It
+/// pins the history that it needs.
 #[derive(Debug)]
 pub struct HashCheckScan {
-    /// The log index of the command that began the check.
+    /// The log index of the command that began the hash check.
     pub check: u64,
     /// The scan.
     pub scan: HashScan,

@@ -20,7 +20,8 @@ use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
 
-/// A pass over the index can collect at least this many changes. Each takes 24 bytes.
+/// The minimum capacity of the buffer in which one pass over the key index collects changes. Each
+/// change takes 24 bytes.
 const GATHERED_MIN: usize = 1 << 20;
 
 /// The maximum number of passes over the index. A larger store collects more changes per pass, so
@@ -51,7 +52,7 @@ enum Stage {
     Gather {
         /// Changes up to this one were visited in earlier passes.
         above: Option<Revision>,
-        /// The key at which the pass continues.
+        /// The key at which this pass over the key index continues.
         next: Option<Key>,
         least: BinaryHeap<Located>,
         /// Whether more than `gathered_max` changes were found, so that another pass is needed.
@@ -65,7 +66,8 @@ enum Stage {
         more: bool,
         last: Option<Revision>,
     },
-    /// Visits the records again after a rewind. `next` is an index into `order`.
+    /// After a `rewind`, visits the keys again in the order saved by the first run. `next` is an
+    /// index into `order`.
     Repeat {
         next: usize,
     },

@@ -53,7 +53,8 @@ impl Outline {
     }
 }
 
-/// The data recorded while a command is executed, if a client waits for its answer.
+/// The data from which a command's response is built. It is recorded during execution only if a
+/// client is waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     /// The scans for the keys that the command read or deleted, in order.

@@ -30,9 +30,11 @@ pub struct RangeScan {
     as_of: Revision,
     /// The revision of the store when the scan began, for the response.
     header: i64,
-    /// Protects the revision from physical compaction. `None` if the caller ensures that.
+    /// Protects the revision from physical compaction. `None` if the caller protects the revision
+    /// itself.
     pub(crate) pin: Option<Pin>,
-    /// The first key that was not read yet. None at the beginning of the range.
+    /// The first key that was not read yet. `None` if the scan is still at the beginning of the
+    /// range.
     next: Option<Key>,
     kept: Kept,
     count: i64,
@@ -51,8 +53,8 @@ impl RangeScan {
         Ok(scan)
     }
 
-    /// Begins to read without a pin. The caller has to finish the scan before the store changes, or
-    /// keep a pin of its own.
+    /// Begins a range scan without pinning its revision against compaction. The caller has to
+    /// finish the scan before the store changes, or keep a pin of its own.
     pub(super) fn unpinned(request: RangeRequest, store: &Store) -> Result<Self, Error> {
         Self::within_write(request, store, Revision::end_of(store.revision))
     }
@@ -152,7 +154,8 @@ impl RangeScan {
         }
     }
 
-    /// The peak memory needed to collect this result, even if this scan only measures it.
+    /// The peak memory needed to collect this result. A scan that only measures sizes reports what
+    /// a real scan would need.
     pub(crate) fn peak_bytes(&self) -> u64 {
         let Kept { len, bytes, .. } = self.kept;
         match prune_threshold(&self.request) {
@@ -190,7 +193,8 @@ impl RangeScan {
         })
     }
 
-    /// Reads up to `left` keys, until `fetch_max` are kept. Returns the key at which to continue.
+    /// Examines up to `left` more keys, and stops early once the result holds `fetch_max` keys.
+    /// Returns the key at which to continue.
     fn fetch_rest(&mut self, store: &Store, fetch_max: usize, left: &mut usize) -> Option<Key> {
         if prune_threshold(&self.request).is_none() {
             self.kept.set_aside();
@@ -390,8 +394,9 @@ fn passes_filters(request: &RangeRequest, version: &Version) -> bool {
         && within(version.create, request.min_create_revision, request.max_create_revision)
 }
 
-/// Sorts `found` and keeps the first `limit + 1` keys; the extra key sets `more`. Keys found later
-/// can only push a dropped key further back, so it cannot be in the result.
+/// Sorts `found` and keeps the first `limit + 1` keys. The extra key shows that the response must
+/// set `more`. Dropping the rest mid-scan is safe, because finding more keys cannot move a dropped
+/// key back within the limit.
 fn prune(request: &RangeRequest, found: &mut Vec<Version>) {
     sort(request, found);
     if let Some(limit) = limit(request) {

@@ -68,7 +68,7 @@ impl TxnScan {
         match self.outline.fill(&mut self.ranges.finish()) {
             ResponseOp::Txn(response) => response,
             ResponseOp::Range(_) | ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => {
-                unreachable!("a transaction's outline yields a transaction response")
+                unreachable!("a read-only transaction produced a response of another kind")
             }
         }
     }

@@ -11,14 +11,15 @@ use super::foreign::{ForeignVersions, Placeholder};
 use super::live::LiveSnapshot;
 use super::sections;
 
-/// A restored or forced cluster starts at this many revisions per millisecond since [`EPOCH`].
+/// After a restore or forced restart, a cluster's starting revision is this rate times the
+/// milliseconds since [`EPOCH`].
 ///
 /// The rate exceeds any cluster's average write rate, and is ten times the rate that release 0.4.0
 /// used for each forced restart. Until 2057, revisions stay below 10^14, so Lua prints them
 /// exactly.
 const REVISIONS_PER_MS: i64 = 100;
-/// The minimum bump for a revision that has already reached the clock-based value. It covers 1000
-/// writes per second for 11 days.
+/// The minimum amount by which a restore or forced restart raises the revision when the clock-based
+/// revision would be too low. The amount covers 1000 writes per second for 11 days.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The start of 2026.
 const EPOCH: Duration = Duration::from_hours(490_896);
@@ -37,9 +38,10 @@ pub(crate) fn is_ahead_of_clock(revision: i64, now: Duration) -> bool {
     revision >= REVISIONS_PER_MS * age_ms(now)
 }
 
-/// The new revision of a forced or restored cluster whose data is at `revision`. Unless the clock
-/// is behind, the result depends only on the Unix time `now`. So it exceeds the revisions of all
-/// earlier forced restarts and restores, even those that this data does not record.
+/// The revision at which a cluster starts after a restore or forced restart, given data at
+/// `revision`. Unless the clock is behind, the result depends only on the Unix time `now`. It
+/// therefore exceeds the revision of every earlier restore or forced restart, even one that
+/// happened after this data was saved.
 pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
     if is_ahead_of_clock(revision, now) {
         revision.saturating_add(FALLBACK_BUMP + age_ms(now))
@@ -75,7 +77,7 @@ mod tests {
     use crate::kv::{Command, Error, LeaseGrantRequest, LeaseId, LogPosition, PutRequest};
 
     #[test]
-    fn bump_keeps_keys_and_leases_and_compacts_the_history() {
+    fn revision_bump_discards_history_but_preserves_keys_and_leases() {
         let put = |key: &'static str, lease| {
             Command::Put(PutRequest { key: key.into(), lease, ..PutRequest::default() })
         };
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn later_bump_gives_a_higher_revision_even_from_older_data() {
+    fn later_revision_bump_gives_a_higher_revision_even_from_older_data() {
         let at = |seconds| EPOCH + Duration::from_hours(365 * 24) + Duration::from_secs(seconds);
         let forced_twice = raised_revision(raised_revision(7, at(0)) + 5000, at(1)) + 5000;
         let forced_by_0_4 = 7 + 9 * (1_000_000_000 + 10 * age_ms(at(1)));

@@ -5,7 +5,7 @@ use crate::kv::command::codec::DecodeError;
 /// Why a snapshot cannot be made or read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Another snapshot replaced the store while this one was made.
+    /// The store was replaced by a received snapshot while it was being exported.
     #[error("the store was replaced while its snapshot was made")]
     Replaced,
     /// A chunk cannot be decoded.

@@ -13,13 +13,13 @@ use crate::kv::store::key_index::{Fields, Version};
 use crate::kv::store::revision::Revision;
 use crate::kv::types::{KeyValue, LeaseId};
 
-/// A synthetic deletion of a reserved key. Every revision of a store must contain a change, so a
-/// placeholder is added if the compacted revision has none. Watches never receive it.
+/// A synthetic deletion of a reserved key, which watches never receive. It is added when the
+/// compacted revision has no changes, because every revision of a store must contain at least one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placeholder {
-    /// The source no longer has the revision's changes. They may have been deletions.
+    /// The imported database no longer has the revision's changes. They may have been deletions.
     Lost,
-    /// A revision bump created the revision, so it has no real changes.
+    /// The revision has no real changes, because a restore or forced restart jumped ahead to it.
     Bump,
 }
 
@@ -33,7 +33,7 @@ impl Placeholder {
 }
 
 impl Store {
-    /// The placeholder in revision `main`, if any.
+    /// The placeholder (a synthetic deletion) in revision `main`, if any.
     pub(crate) fn placeholder(&self, main: i64) -> Option<Placeholder> {
         if main != self.compacted_revision() || self.changes.count(main) != 1 {
             return None;
@@ -69,10 +69,11 @@ impl ForeignVersions {
         self.versions.insert(ByKeyAndAge(version));
     }
 
-    /// Adds a placeholder as the only change of revision `main`.
+    /// Adds a placeholder (a synthetic deletion) as the only change of revision `main`.
     pub(crate) fn insert_placeholder(&mut self, main: i64, kind: Placeholder) {
         let mut key = kind.key().to_vec();
-        // Extend the reserved key until it is unused, so that no client's key is deleted.
+        // The placeholder is a deletion, so its key must not be a client's key. Append zero bytes
+        // until the key is unused.
         while self.oldest(&key).is_some() {
             key.push(0);
         }
@@ -108,7 +109,8 @@ impl ForeignVersions {
     }
 }
 
-/// See [`ForeignVersions::retained`].
+/// An iterator over the imported versions that survive compaction; see
+/// [`ForeignVersions::retained`].
 #[derive(Debug)]
 pub(super) struct Retained {
     versions: Peekable<btree_set::IntoIter<ByKeyAndAge>>,

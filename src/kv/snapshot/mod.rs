@@ -211,12 +211,12 @@ impl SnapshotLoader {
         let mut reader = Reader::new(bytes);
         let kind = reader.u8("chunk")?;
         if self.done {
-            return Err(SnapshotError::Invalid("a chunk follows the tail"));
+            return Err(SnapshotError::Invalid("found more data after the final chunk"));
         }
         match (kind, self.head) {
             (HEAD, None) => self.head(reader),
             (VERSIONS, Some(_)) if self.tables.begun() => {
-                Err(SnapshotError::Invalid("versions after sections"))
+                Err(SnapshotError::Invalid("found key versions after the end of the key data"))
             }
             (VERSIONS, Some((revision, compacted))) => {
                 while !reader.is_empty() {
@@ -225,8 +225,8 @@ impl SnapshotLoader {
                 Ok(())
             }
             (TAIL, Some(_)) => self.tail(reader),
-            (HEAD, Some(_)) => Err(SnapshotError::Invalid("found a second head chunk")),
-            (VERSIONS | TAIL, None) => Err(SnapshotError::Invalid("the head is missing")),
+            (HEAD, Some(_)) => Err(SnapshotError::Invalid("found a second header chunk")),
+            (VERSIONS | TAIL, None) => Err(SnapshotError::Invalid("the header chunk is missing")),
             (kind, None) => Err(DecodeError::Kind { what: "chunk", kind }.into()),
             (kind, Some(_)) => {
                 self.hasher.add_section(bytes);
@@ -240,9 +240,9 @@ impl SnapshotLoader {
         self.size_bytes
     }
 
-    /// Frees the versions loaded so far, except the last, which is needed to validate the next
-    /// version. The snapshot is still validated in full, but the store from
-    /// [`finish`](Self::finish) must not be used.
+    /// Frees the key versions loaded so far, for a caller that only validates the snapshot. The
+    /// last version is kept, because it is needed to validate the next. After this call, the store
+    /// returned by [`finish`](Self::finish) must not be used.
     pub(crate) fn discard_versions(&mut self) {
         let built = std::mem::take(&mut self.builder);
         if let Some(last) = built.last().map(KeyVersions::head) {
@@ -317,11 +317,13 @@ impl SnapshotLoader {
         }
         let fields = Fields { at, create, version, lease };
         let number = self.builder.push(key, value, &fields);
-        let number = number.ok_or(SnapshotError::Invalid("versions out of order"))?;
+        let number = number.ok_or(SnapshotError::Invalid("the key versions are out of order"))?;
         let record = self.builder.last().expect("a version was just added");
         // A key may have at most one version at or before the compacted revision.
         if record.retained(compacted, compacted).count() != record.upto(compacted) {
-            return Err(SnapshotError::Invalid("contains versions that should be compacted"));
+            return Err(SnapshotError::Invalid(
+                "a key has versions that compaction should have removed",
+            ));
         }
         if at.main >= compacted {
             self.changes.push((at, number));

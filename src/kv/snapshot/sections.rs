@@ -144,7 +144,9 @@ impl Tables {
             kind => return Err(DecodeError::Kind { what: "chunk", kind }.into()),
         };
         if kind < self.last {
-            return Err(SnapshotError::Invalid("sections out of order"));
+            return Err(SnapshotError::Invalid(
+                "the metadata sections (leases, alarms, users) are out of order",
+            ));
         }
         self.last = kind;
         while !reader.is_empty() {

@@ -33,8 +33,8 @@ pub(super) struct Parts {
 }
 
 impl Blob {
-    /// Copies `key` and `value` into the smaller layout. `scratch` is a buffer that is reused to
-    /// save an allocation.
+    /// Copies `key` and `value` into one shared allocation or into separate ones, whichever takes
+    /// less memory. `scratch` is a buffer that is reused to save an allocation.
     pub(super) fn new(key: &[u8], value: &[u8], scratch: &mut Vec<u8>) -> Self {
         if split_bytes(key.len(), value.len()) < joined_bytes(key.len(), value.len()) {
             return Self::Split(Arc::new(Parts { key: Key::new(key), value: value.into() }));

@@ -33,7 +33,8 @@ impl Defrag {
         self.freed_bytes += bytes;
     }
 
-    /// Copies up to `budget` records of `index`. True if none are left.
+    /// Runs one step of defragmentation: copies up to `budget` records of `index` to new
+    /// allocations. Returns true if none are left.
     pub(crate) fn step(&mut self, index: &mut KeyIndex, budget: usize) -> bool {
         let (used_bytes, _) = index.size_bytes();
         let worthwhile = self.freed_bytes >= FREED_BYTES_MIN && self.freed_bytes > used_bytes / 4;

@@ -83,8 +83,8 @@ impl Ord for Key {
     }
 }
 
-/// Converts `bytes` to two integers that sort in the same order but compare faster. They hold the
-/// first 16 and the last 8 bytes, and so overlap.
+/// Converts `bytes` to two integers that sort in the same order but compare faster. The integers
+/// hold the first 16 and the last 8 of the 22 bytes, so two bytes appear in both.
 fn numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
     let (first, last) =
         bytes.first_chunk().zip(bytes.last_chunk()).expect("the array has at least 16 bytes");

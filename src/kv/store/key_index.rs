@@ -137,8 +137,8 @@ impl KeyVersions {
         }
     }
 
-    /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns
-    /// their cost, and whether no version is left.
+    /// Removes this key's versions before `at`. With `tombstone_too`, also removes a tombstone at
+    /// exactly `at`. Returns the size of the removed versions, and whether the key has none left.
     fn trim(&mut self, at: Revision, tombstone_too: bool) -> Trimmed {
         assert!(self.head.revision() >= at, "change {at:?} is newer than its record's head");
         let is_removed = |version: &Version| {
@@ -193,7 +193,8 @@ struct Trimmed {
     empty: bool,
 }
 
-/// The number of a record, and whether its newest version is a tombstone.
+/// A key's entry in the index tree: the number of the record that holds its versions, and a flag
+/// for whether the key is deleted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slot(u32);
 
@@ -224,8 +225,8 @@ impl Liveness for Slot {
     }
 }
 
-/// Converts `key` and `range_end` from a request, as etcd interprets them. None if the range is
-/// empty.
+/// Converts a request's `key` and `range_end` to range bounds, by etcd's rules. `None` if the range
+/// is empty.
 pub(crate) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a>> {
     let end = match range_end {
         [] => Bound::Included(key),
@@ -284,7 +285,7 @@ impl KeyIndex {
         self.order.get(key)
     }
 
-    /// The record of an entry of the tree.
+    /// The versions of the key to which the tree entry `slot` refers.
     pub(crate) fn record(&self, slot: Slot) -> &KeyVersions {
         self.slab.get(slot.number()).expect("every key has a record")
     }
@@ -302,8 +303,8 @@ impl KeyIndex {
         self.order.range(bounds)
     }
 
-    /// The keys in `bounds` that exist at `revision`, in order. The result may also contain keys
-    /// that do not exist then, so the caller has to filter it.
+    /// The keys in `bounds` that may exist at `revision`, in order. No existing key is omitted, but
+    /// the caller has to filter out those that do not exist at that revision.
     pub(crate) fn range_at(
         &self,
         bounds: Bounds<'_>,
@@ -330,7 +331,8 @@ impl KeyIndex {
         self.totals.live
     }
 
-    /// The size of all versions, and the size of unused slots.
+    /// Returns two sizes: that of all key versions, and that of the unused slots in the slab of
+    /// records.
     pub(crate) fn size_bytes(&self) -> (u64, u64) {
         (self.totals.cost.size_bytes, self.slab.unused_bytes())
     }

@@ -35,7 +35,7 @@ pub(crate) struct KeyMap<V> {
     /// The leaves, indexed by their limit (an inclusive upper bound of their keys). A leaf's keys
     /// are greater than the previous leaf's limit. None of these leaves is empty.
     leaves: BTreeMap<Key, Leaf<V>>,
-    /// The leaf for the keys that are greater than all limits.
+    /// The final leaf. It holds the keys above the upper bounds of all `leaves`.
     last: Leaf<V>,
     len: usize,
 }
@@ -117,8 +117,8 @@ impl<V: Liveness> KeyMap<V> {
         entries.flatten()
     }
 
-    /// The entries in `bounds`, leaf by leaf. No span is empty, and only the first and the last
-    /// leaf are searched.
+    /// The entries in `bounds`, as one non-empty span per leaf. Only the first and the last leaf
+    /// are searched for the bounds; the leaves between them are taken whole.
     pub(crate) fn spans(
         &self,
         bounds: Bounds<'_>,
@@ -140,7 +140,8 @@ impl<V: Liveness> KeyMap<V> {
         first.into_iter().chain(whole).chain(last)
     }
 
-    /// Replaces the live values in `bounds` at `revision` by the results of `next`, in order.
+    /// Replaces each value in `bounds`, except tombstones, with the result of calling `next` on it,
+    /// in key order. The changes are recorded as made at `revision`.
     pub(crate) fn update_live(
         &mut self,
         bounds: Bounds<'_>,
@@ -200,8 +201,8 @@ impl<'a, V: Liveness> Span<'a, V> {
         self.leaf.written
     }
 
-    /// The number of live entries at `revision`. None if a later revision has created or deleted a
-    /// key of the leaf.
+    /// The number of live entries at `revision`. `None` if the stored count does not apply, because
+    /// a later revision created or deleted a key in this leaf.
     pub(crate) fn live_at(&self, revision: i64) -> Option<usize> {
         let Leaf { values, live, changed, .. } = self.leaf;
         let is_whole = self.places.len() == values.len();
@@ -214,7 +215,8 @@ fn count_live<V: Liveness>(values: &[V]) -> usize {
     values.iter().filter(|value| value.is_live()).count()
 }
 
-/// Entries in order. Keys and values are in two lists, since a pair of them would be padded.
+/// A sorted run of the map's entries. Keys and values are kept in separate lists, because `(key,
+/// value)` pairs would waste memory on padding.
 #[derive(Debug)]
 struct Leaf<V> {
     keys: Vec<Key>,
@@ -281,9 +283,10 @@ impl<V: Liveness> Leaf<V> {
 
 /// The remaining part of a range that is being read leaf by leaf.
 struct Walk {
-    /// The lower bound. It becomes unbounded after the first leaf.
+    /// The lower bound of the range. It is cleared after the first leaf, because all keys in later
+    /// leaves are above it.
     begin: Bound<Key>,
-    /// The upper bound. It becomes `None` after the leaf in which the range ends.
+    /// The upper bound of the range, or `None` once the last leaf of the range has been read.
     end: Option<Bound<Key>>,
 }
 

@@ -24,7 +24,8 @@ struct Lease {
     /// The remaining time at the last checkpoint, or 0 if there was none.
     remaining_s: i64,
     keys: BTreeSet<Key>,
-    /// The number of leases that this member added before this lease. It is not replicated.
+    /// The position of this lease in the order in which this member added leases. The position is
+    /// not replicated.
     ordinal: u64,
 }
 

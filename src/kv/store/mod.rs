@@ -50,7 +50,8 @@ pub struct Store {
     /// The newest revision, including that of the command being applied.
     pub(super) revision: i64,
     pub(super) compacted: i64,
-    /// The next change that physical compaction examines within its target revision.
+    /// How far physical compaction has progressed within the revision that it compacts to: the
+    /// position of the next change to examine.
     pub(super) swept: Revision,
     pub(super) discarded: Discarded,
     pub(super) pins: Pins,
@@ -273,7 +274,7 @@ impl<'a> Write<'a> {
         Self { store, begin, next: Revision { main, sub: 0 } }
     }
 
-    /// The current revision. It is raised by the first change.
+    /// The current revision. The command's first change raises it by one.
     pub(super) fn revision(&self) -> i64 {
         self.store.revision
     }

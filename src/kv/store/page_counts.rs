@@ -22,7 +22,8 @@ const BOUNDS_BYTES_MAX: usize = 4 << 10;
 /// A range with fewer keys is not cached: it is quick to count, and would evict longer ranges.
 const CACHED_KEYS_MIN: i64 = 2048;
 
-/// The number of keys from `key` to `range_end` after the change at `as_of`.
+/// The cached key count of one page of a paginated read: the number of keys from `key` to
+/// `range_end`, as of revision `as_of`.
 #[derive(Debug)]
 struct Page {
     as_of: Revision,
@@ -36,8 +37,9 @@ struct Page {
 pub(crate) struct PageCounts(Mutex<VecDeque<Page>>);
 
 impl PageCounts {
-    /// Takes the cached page that starts closest before (or at) `request.key`, and has the same
-    /// revision and range end. Returns that page's first key and its count.
+    /// Removes the preceding page of this paginated read from the cache, and returns its first key
+    /// and its key count. The preceding page has the same revision and range end as `request`, and
+    /// the closest first key at or before `request.key`.
     pub(crate) fn take(&self, request: &RangeRequest, as_of: Revision) -> Option<(Key, i64)> {
         let precedes = |page: &Page| {
             page.as_of == as_of
@@ -50,7 +52,7 @@ impl PageCounts {
         pages.remove(place).map(|page| (page.key, page.count))
     }
 
-    /// Caches the count of `request`, if it is a page of a long list.
+    /// Caches the key count of `request`, if the request is one page of a large paginated read.
     pub(crate) fn insert(&self, request: &RangeRequest, as_of: Revision, count: i64) {
         let RangeRequest { key, range_end, count_only, .. } = request;
         if *count_only || count < CACHED_KEYS_MIN || key.len() + range_end.len() > BOUNDS_BYTES_MAX

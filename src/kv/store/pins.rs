@@ -9,10 +9,10 @@ use crate::os::sync::MutexExt;
 /// The set of pinned revisions. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pins {
-    /// Each revision with the number of its readers.
+    /// Maps each pinned revision to the number of readers that pin it.
     held: Arc<Mutex<BTreeMap<i64, usize>>>,
-    /// Pins up to this revision are revoked and protect no history. Clones do not share this field;
-    /// only the store's instance is up to date.
+    /// Pins at or below this revision are revoked: they no longer hold back compaction. Clones do
+    /// not share this field; only the store's instance is up to date.
     revoked: Option<i64>,
 }
 

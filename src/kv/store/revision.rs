@@ -12,13 +12,14 @@ pub struct Revision {
 }
 
 impl Revision {
-    /// The last possible position in revision `main`. A read at this revision sees all changes up
-    /// to it.
+    /// The position after all changes of revision `main`. A read at this position sees the whole
+    /// revision.
     pub fn end_of(main: i64) -> Self {
         Self { main, sub: u32::MAX }
     }
 
-    /// The newest main revision whose changes are all visible at this position.
+    /// The newest revision that is complete at this position: `main` if this is the end of that
+    /// revision, otherwise `main - 1`.
     pub(crate) fn floor(self) -> i64 {
         self.main - i64::from(self != Self::end_of(self.main))
     }

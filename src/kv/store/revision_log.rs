@@ -33,7 +33,7 @@ impl Change {
 /// Maps each change, by revision, to the number of the record that it changed.
 #[derive(Debug)]
 pub(crate) struct RevisionLog {
-    /// The changed record for each change.
+    /// For each change, the number of the changed key's record in the key index.
     records: VecDeque<u32>,
     /// The position of each revision's first change, counted from the first change ever. Positions
     /// wrap around, which is safe because the log always holds fewer than 2^32 changes.
@@ -94,8 +94,9 @@ impl RevisionLog {
         upto: i64,
         changes: impl Iterator<Item = (Revision, u32)>,
     ) -> Option<Self> {
-        /// The most consecutive changes that revision `first` may lack. A larger gap means
-        /// corruption, since no command overwrites so many of its own changes.
+        /// The maximum number of consecutive changes that may be missing from revision `first`. A
+        /// change is missing only if the same command overwrote it, so a larger gap means
+        /// corruption.
         const GAP_MAX: u32 = 1 << 24;
         let mut restored = Self::new(first);
         for (at, record) in changes {
@@ -115,7 +116,8 @@ impl RevisionLog {
         (restored.next() == upto + 1).then_some(restored)
     }
 
-    /// The next `sub` of revision `main`, if that is the last revision or the one after it.
+    /// The sub-revision that the next change of revision `main` would get. `None` unless `main` is
+    /// the newest revision in the log or directly follows it.
     fn end_of(&self, main: i64) -> Option<u32> {
         if main == self.next() {
             return Some(0);
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_log_may_lack_changes_only_at_its_oldest_revision() {
+    fn revision_log_restore_accepts_gaps_only_in_the_oldest_revision() {
         let some = [(at(5, 1), 1), (at(5, 3), 2), (at(6, 0), 3)];
         let restored = RevisionLog::restore(5, 6, some.into_iter()).unwrap();
         assert_eq!(restored.front(), Some((at(5, 0), Change::Lost)));

@@ -16,7 +16,7 @@ pub(in crate::kv) struct Discarded {
     pub(super) all: Cost,
     /// The cost of the compacted revision's tombstones, which only the next compaction frees.
     pub(super) tombstones: Cost,
-    /// The first change that has not been counted.
+    /// The first compacted change whose discarded bytes have not been added to `all` yet.
     pub(in crate::kv) next: Option<Revision>,
 }
 
@@ -69,7 +69,8 @@ pub(crate) struct Sizes {
     pub(crate) overhead: u64,
     /// The part of the overhead that the next compaction frees.
     pub(crate) tombstones: u64,
-    /// Whether `used` will still drop, because the last compaction is not fully accounted for.
+    /// Whether `used` will still drop, because the bytes discarded by the last compaction have not
+    /// all been subtracted yet.
     pub(crate) is_shrinking: bool,
 }
 

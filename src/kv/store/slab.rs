@@ -11,7 +11,8 @@ pub(crate) struct Slab<T> {
     chunks: Vec<Vec<Option<T>>>,
     /// The free slots of each chunk.
     free: Vec<Free>,
-    /// A stack of the chunks that have free slots. It may also contain chunks that no longer do.
+    /// A stack of the chunks in which to look for a free slot. An entry may be stale: its chunk may
+    /// have no free slot any more.
     open: Vec<usize>,
     /// The chunks that were freed. One is reallocated when no other chunk has a free slot.
     freed: Vec<usize>,
@@ -108,7 +109,7 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// An exclusive upper bound of all numbers used so far.
+    /// An exclusive upper bound of all slot numbers used so far.
     pub(crate) fn end(&self) -> u32 {
         let full = self.chunks.len().saturating_sub(1) * CHUNK;
         (full + self.chunks.last().map_or(0, Vec::len)) as u32

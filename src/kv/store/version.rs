@@ -13,9 +13,9 @@ use super::size_class::SHARED_BYTES_MAX;
 /// The bytes that each version adds to the store's size, in addition to its key and value.
 pub(super) const OVERHEAD_BYTES: u64 = 128;
 
-/// The memory of a version, excluding its blob. It covers the entry in the list of changes, plus
-/// either a record and its tree entry (newest version) or a slot in a queue that grows by doubling
-/// (older versions).
+/// The memory needed to index one version, excluding its key and value. Every version has an entry
+/// in the list of changes. A key's newest version also needs a record and a tree entry. An older
+/// version instead needs a slot in a queue that grows by doubling.
 const PLACE_BYTES: u64 = 108;
 
 /// One version of a key: a value, or a deletion (a tombstone, with `version` 0).
@@ -162,7 +162,7 @@ impl Cost {
         }
     }
 
-    /// The cost of the tree's copy of `key`.
+    /// The memory used by the copy of `key` in the index tree.
     pub(super) fn of_entry(key: &[u8]) -> Self {
         Self { size_bytes: 0, memory_bytes: Key::heap_bytes(key.len()) }
     }

@@ -70,7 +70,7 @@ fn finish(mut scan: AnswerScan, node: &Node) -> Response {
 }
 
 #[test]
-fn pending_answer_ignores_later_writes_and_compactions() {
+fn response_read_after_apply_ignores_later_writes_and_compactions() {
     let (mut late, mut prompt) = (thirty_keys(), thirty_keys());
     let expected = prompt.apply(busy_txn()).unwrap();
     let mut scan = pending(&mut late, &busy_txn());
@@ -88,7 +88,7 @@ fn pending_answer_ignores_later_writes_and_compactions() {
 }
 
 #[test]
-fn pending_delete_answer_returns_the_deleted_values() {
+fn delete_returns_the_deleted_values_when_its_response_is_read_later() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &Command::DeleteRange(delete_listed("k", "l")));
     node.put("k03", "new");
@@ -100,7 +100,7 @@ fn pending_delete_answer_returns_the_deleted_values() {
 }
 
 #[test]
-fn answer_pins_history_until_it_is_read() {
+fn unread_response_protects_its_history_from_compaction() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &busy_txn());
     let revision = node.revision();
@@ -113,7 +113,7 @@ fn answer_pins_history_until_it_is_read() {
 }
 
 #[test]
-fn apply_without_an_answer_pins_no_history() {
+fn command_applied_without_a_response_does_not_block_compaction() {
     let (mut with_answer, mut without_answer) = (thirty_keys(), thirty_keys());
     with_answer.apply(busy_txn()).unwrap();
     without_answer.index += 1;
@@ -125,7 +125,7 @@ fn apply_without_an_answer_pins_no_history() {
 }
 
 #[test]
-fn apply_returns_the_same_errors_with_and_without_an_answer() {
+fn apply_returns_the_same_errors_whether_or_not_it_builds_a_response() {
     let refused = [
         Command::Put(PutRequest { ignore_value: true, ..put("missing", "") }),
         Command::Put(PutRequest { lease: 7, ..put("a", "") }),
@@ -151,7 +151,7 @@ fn apply_returns_the_same_errors_with_and_without_an_answer() {
 }
 
 #[test]
-fn snapshot_restore_aborts_an_unread_answer() {
+fn snapshot_restore_aborts_a_response_whose_keys_are_not_yet_read() {
     let mut node = thirty_keys();
     let mut scan = pending(&mut node, &busy_txn());
     let mut cursor = SnapshotCursor::new(node.machine.store());
@@ -164,7 +164,7 @@ fn snapshot_restore_aborts_an_unread_answer() {
 }
 
 #[test]
-fn estimate_matches_the_answer_size() {
+fn size_estimate_matches_the_actual_response_size() {
     let mut node = thirty_keys();
     let reads = |request: RangeRequest| {
         Command::Txn(TxnRequest {
@@ -225,7 +225,7 @@ fn estimate_bounds_the_peak_memory_of_a_read() {
 }
 
 #[test]
-fn read_estimate_stops_growing_at_the_limit() {
+fn memory_estimate_of_a_range_excludes_keys_beyond_its_limit() {
     let mut node = Node::new();
     for number in 0..3000 {
         node.put(&format!("{number:04}"), "");
@@ -239,7 +239,7 @@ fn read_estimate_stops_growing_at_the_limit() {
 }
 
 #[test]
-fn single_key_requests_need_no_estimate() {
+fn single_key_requests_need_no_response_size_estimate() {
     for command in [
         Command::Put(put("a", "")),
         Command::DeleteRange(delete_listed("a", "")),

@@ -189,7 +189,7 @@ fn request_with_an_old_auth_revision_is_refused() {
 }
 
 #[test]
-fn old_auth_revision_suffices_where_no_key_is_accessed() {
+fn stale_auth_revision_is_accepted_when_a_request_accesses_no_key() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "")]);
     let (empty, attached) = (LeaseId(7), LeaseId(8));
     for id in [empty, attached] {
@@ -209,8 +209,8 @@ fn old_auth_revision_suffices_where_no_key_is_accessed() {
     assert_eq!(access_error(&root, Access::Range(&range)), old);
     assert_eq!(access_error(&Identity::default(), Access::Anything), Some(Error::UserEmpty));
 
-    // Apply rejects an old auth revision in every release. So a command succeeds only if the
-    // proposing member has renewed the revision first.
+    // Every release rejects a stale auth revision when it applies a command. So the command
+    // succeeds only if the proposing member first replaced that revision with the current one.
     let revoke = |id| Command::LeaseRevoke(LeaseRevokeRequest { id, expired_in: None });
     let grant = Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(9), ttl_s: 9 });
     for (identity, command, renewed) in [
@@ -352,7 +352,7 @@ fn names(names: &[&str]) -> AuthAnswer {
 }
 
 #[test]
-fn anonymous_command_keeps_its_pre_auth_encoding() {
+fn command_without_a_user_is_encoded_in_format_version_1() {
     let command = Command::Put(put("k", "vw"));
     assert_eq!(&Envelope::from(command.clone()).encode()[..], b"\x01\x01\x00\x01k\x02vw\x00");
     let identity = Identity { user: "ann".into(), revision: 9 };

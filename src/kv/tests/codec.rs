@@ -96,7 +96,8 @@ fn understood(start: &[u8]) -> Vec<u8> {
 /// be written until all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
 fn the_first_release_understands_every_command() {
-    // Kind 13 is the only exception. It is written only if an operator raises the operation limit.
+    // Command kind 13 is the only one that the first release does not understand. It is written
+    // only if an operator raises the operation limit.
     const LARGE_TXN: u8 = 13;
     let kinds: Vec<u8> = (1..=7).chain(10..=12).chain([LARGE_TXN]).chain(20..=37).collect();
     assert_eq!(understood(b"\x01"), kinds);
@@ -165,7 +166,7 @@ fn forged_length_allocates_nothing() {
 }
 
 #[test]
-fn command_cost_matches_etcd() {
+fn commands_count_the_same_bytes_against_the_quota_as_in_etcd() {
     assert_eq!(Command::Put(put("key", "value")).cost_bytes(), 256 + 3 + 5);
     assert_eq!(Command::DeleteRange(delete("key", "")).cost_bytes(), 0);
     assert_eq!(Command::LeaseGrant(LeaseGrantRequest::default()).cost_bytes(), 64);
@@ -200,7 +201,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_command_is_rejected_or_reencodes_to_the_same_bytes(
+    fn decoder_accepts_a_damaged_command_only_if_it_reencodes_identically(
         command in super::strategy::command(),
         place: prop::sample::Index,
         byte: u8,

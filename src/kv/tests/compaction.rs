@@ -297,7 +297,7 @@ fn keys_reserve_memory_for_their_tombstones() {
 }
 
 #[test]
-fn only_the_pin_that_blocks_compaction_is_revoked() {
+fn only_the_reader_that_blocks_compaction_loses_its_pinned_history() {
     let mut node = Node::with(&["a", "a"]);
     let mut old = LiveScan::new(node.machine.store());
     node.put("a", "");

@@ -80,7 +80,7 @@ fn hash_check_ignores_later_writes() {
 }
 
 #[test]
-fn hash_check_survives_a_snapshot_but_the_restored_member_does_not_report() {
+fn member_restored_during_a_hash_check_counts_reports_without_hashing() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     report(&mut node, check, 1, 7);

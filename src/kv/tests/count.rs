@@ -40,7 +40,7 @@ fn restored(node: &Node) -> Node {
 }
 
 #[test]
-fn page_takes_one_step_in_either_order_and_at_an_old_revision() {
+fn reading_a_page_takes_one_scan_step_regardless_of_order_and_revision() {
     let mut node = numbered(20_000);
     let revision = node.revision();
     for number in (0..20_000).step_by(10) {
@@ -58,7 +58,7 @@ fn page_takes_one_step_in_either_order_and_at_an_old_revision() {
 }
 
 #[test]
-fn later_pages_take_one_step_even_if_every_leaf_has_changed() {
+fn later_pages_of_a_range_take_one_scan_step_despite_concurrent_writes() {
     let mut node = numbered(20_000);
     let revision = node.revision();
     for number in (0..20_000).step_by(40) {
@@ -95,7 +95,7 @@ fn filtered_page_stops_at_its_limit() {
 }
 
 #[test]
-fn page_skips_whole_leaves_of_deleted_keys() {
+fn paginated_read_skips_index_leaves_that_hold_only_deleted_keys() {
     let mut node = numbered(20_000);
     let before = node.revision();
     node.delete(&name(1), &name(19_999));
@@ -134,7 +134,7 @@ proptest! {
     /// Each round puts or deletes a run of keys, and advances the open scans of earlier revisions.
     /// Some rounds also compact the store or restore it from a snapshot.
     #[test]
-    fn pages_match_a_model_at_any_revision(
+    fn paginated_reads_match_the_reference_model_at_any_revision(
         rounds in prop::collection::vec(
             (
                 (0..KEYS, 1..500_u16, 1..4_usize, 0..8_u8),

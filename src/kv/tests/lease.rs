@@ -110,7 +110,7 @@ fn put_attaches_the_key_to_its_lease_or_detaches_it() {
 }
 
 #[test]
-fn an_expiry_and_a_checkpoint_of_another_term_have_no_effect() {
+fn lease_expiries_and_checkpoints_from_another_term_are_rejected() {
     let mut node = Node::new();
     grant(&mut node, 1, 100).unwrap();
     put_under(&mut node, "a", 1);

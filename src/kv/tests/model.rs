@@ -21,7 +21,7 @@ pub(super) struct Model {
     keys: testing::Model,
     pub(super) compacted: i64,
     pub(super) leases: Leases,
-    /// Each alarm, and whether it is automatic.
+    /// Each active alarm, and whether a member raised it automatically (`true`) or a client did.
     pub(super) alarms: BTreeMap<Alarm, bool>,
 }
 

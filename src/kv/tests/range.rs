@@ -122,7 +122,7 @@ fn keys_only_still_sorts_by_value() {
 }
 
 #[test]
-fn every_target_sorts_in_both_directions() {
+fn range_sorts_by_every_sort_target_in_both_directions() {
     let sorted = |sort_target, sort_order| {
         let request = RangeRequest { sort_order, sort_target, ..everything() };
         keys(&node().range(&request).unwrap()).concat()
@@ -153,7 +153,7 @@ fn limit_applies_after_sorting() {
 }
 
 #[test]
-fn sort_target_without_order_sorts_after_the_limit() {
+fn range_is_truncated_before_sorting_when_no_sort_order_is_given() {
     // etcd fetches one key more than the limit (a, b and c), and sorts only those by revision.
     let request = RangeRequest { sort_target: SortTarget::Mod, limit: 2, ..everything() };
     let response = node().range(&request).unwrap();

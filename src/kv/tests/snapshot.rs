@@ -198,8 +198,8 @@ fn every_flipped_bit_is_detected() {
             let mut damaged = chunks.clone();
             damaged[place] = flipped.into();
             if let Ok(store) = load(&damaged) {
-                // Only damage to the head chunk may load, because the snapshot's hash does not
-                // cover it. The file's checksum does.
+                // If the damaged snapshot loads, the damage must be in the first chunk. The
+                // snapshot's hash does not cover that chunk; only the file's checksum does.
                 assert_eq!(place, 0);
                 assert_ne!(store.hash(0), node.machine.store().hash(0));
             }

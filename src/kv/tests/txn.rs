@@ -243,7 +243,8 @@ fn nested_txns_share_the_operation_limit() {
     assert_eq!(failure.validate(), Err(Error::TooManyOps));
     let compares = TxnRequest { compare: vec![never(); 129], ..TxnRequest::default() };
     assert_eq!(compares.validate(), Err(Error::TooManyOps));
-    // The outer transaction's longest list (10 comparisons) counts, which leaves 118 of 128.
+    // The outer transaction uses 10 of the 128 allowed operations, because its longest list has 10
+    // items. That leaves 118 for a nested transaction.
     let outer = |inner: usize| TxnRequest {
         compare: vec![never(); 10],
         success: vec![op_txn(gets(inner), vec![])],
@@ -254,7 +255,7 @@ fn nested_txns_share_the_operation_limit() {
 }
 
 #[test]
-fn txn_over_the_default_limit_is_applied_and_encoded_with_its_own_kind_byte() {
+fn txn_over_the_default_operation_limit_uses_a_distinct_command_kind() {
     let gets = |count| txn(vec![op_get("a"); count]);
     assert_eq!(gets(200).validate_within(200), Ok(()));
     assert_eq!(gets(201).validate_within(200), Err(Error::TooManyOps));
@@ -285,7 +286,7 @@ fn txn_nested_beyond_the_depth_limit_is_rejected() {
 }
 
 #[test]
-fn a_bad_operation_is_refused_on_either_branch_at_any_depth() {
+fn invalid_txn_operation_is_refused_in_any_branch() {
     let keep = PutRequest { ignore_value: true, ..put("a", "x") };
     for (op, error) in [
         (op_get(""), Error::EmptyKey),
@@ -340,7 +341,7 @@ fn txn_with_non_conflicting_writes_is_accepted() {
 }
 
 #[test]
-fn an_inner_deletion_may_follow_an_earlier_inner_put() {
+fn nested_txn_may_delete_a_key_that_an_earlier_nested_txn_put() {
     // etcd allows this transaction, although it changes one key twice in the same revision.
     let mut node = Node::with(&["b"]);
     let ops = vec![

@@ -4,7 +4,7 @@ use super::*;
 use crate::kv::OperationCounts;
 
 #[test]
-fn an_empty_store_is_at_revision_1_and_the_first_write_makes_2() {
+fn first_write_raises_the_revision_from_1_to_2() {
     let mut node = Node::new();
     assert_eq!(node.revision(), 1);
     assert_eq!(node.machine.store().compacted_revision(), -1);
@@ -92,7 +92,7 @@ fn delete_that_matches_no_key_keeps_the_revision() {
 }
 
 #[test]
-fn range_delete_takes_one_revision() {
+fn range_delete_removes_all_its_keys_at_one_revision() {
     let mut node = Node::with(&["a", "b", "c", "d"]);
     assert_eq!(node.delete("b", "d"), (2, 6));
     assert_eq!(keys(&node.range(&everything()).unwrap()), ["a", "d"]);

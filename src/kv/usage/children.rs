@@ -13,7 +13,7 @@ pub(crate) struct Grouping {
     /// The length of the parent prefix. Keys are grouped into folders by the first slash after it.
     /// `None` lists every key separately.
     pub(crate) prefix_bytes: Option<usize>,
-    /// Whether children with existing keys rank above those whose keys are all deleted.
+    /// Whether keys and folders that still exist rank above those that hold only deleted keys.
     pub(crate) live_first: bool,
 }
 
@@ -30,10 +30,11 @@ pub(crate) struct Child {
 pub(crate) struct Children {
     grouping: Grouping,
     current: Child,
-    /// The highest-ranked children, in descending order.
+    /// The highest-ranked keys and folders directly below the prefix, in descending order.
     pub(crate) largest: Vec<Child>,
     paths_bytes: usize,
-    /// The number of all children, including those that are not in `largest`.
+    /// The number of all keys and folders directly below the prefix, including those that are not
+    /// in `largest`.
     pub(crate) count: u64,
     pub(crate) total: Usage,
 }
@@ -55,7 +56,8 @@ impl Children {
         self.current.usage += usage;
     }
 
-    /// Finishes the current child: ranks it and adds it to the totals.
+    /// Finishes the key or folder that is being summed: ranks it among the largest, and adds it to
+    /// the totals.
     pub(crate) fn flush(&mut self) {
         if self.current.path.is_empty() {
             return;

@@ -11,8 +11,8 @@ const DEPTH_MAX: usize = 3;
 const PREFIX_BYTES_MAX: usize = 128;
 const FOLDERS_PER_LEVEL_MAX: usize = 16 << 10;
 
-/// A folder is split into its subfolders in the report only if this many of them, or fewer, hold
-/// over half of its bytes.
+/// The usage report lists a folder's subfolders separately only if the largest `DOMINANT_MAX` of
+/// them hold over half of the folder's bytes.
 const DOMINANT_MAX: usize = 3;
 
 /// The bytes in each folder.

@@ -56,7 +56,7 @@ fn scan_sums_one_revision_despite_writes_and_compactions() {
 }
 
 #[test]
-fn only_the_largest_children_are_kept() {
+fn usage_report_keeps_only_the_largest_keys_and_folders() {
     for (live_first, first) in [(false, b"999"), (true, b"001")] {
         let mut children = Children::new(Grouping { prefix_bytes: None, live_first });
         for number in 1..1000 {
@@ -71,7 +71,7 @@ fn only_the_largest_children_are_kept() {
 }
 
 #[test]
-fn largest_prefixes_descend_only_into_dominant_subfolders() {
+fn usage_report_splits_a_prefix_only_when_few_subfolders_dominate_it() {
     let mut prefixes = Prefixes::default();
     for number in 0..20_000 {
         prefixes.add(format!("/registry/events/shop/{number}").as_bytes(), 9);
@@ -84,7 +84,7 @@ fn largest_prefixes_descend_only_into_dominant_subfolders() {
 }
 
 #[test]
-fn key_history_includes_versions_before_a_deletion_until_compacted() {
+fn key_history_lists_all_uncompacted_changes_across_a_deletion() {
     let mut machine = Machine::new();
     write(&mut machine, &["k", "k", "other", "-k", "k"]);
     let changes = |machine: &Machine, limit| -> Vec<_> {

@@ -87,7 +87,7 @@ impl<T: Clone + Ord> IntervalTree<T> {
         self.root = remove(self.root.take(), interval, owner);
     }
 
-    /// The owners of exactly this interval.
+    /// The watches that are registered for exactly this interval.
     pub(super) fn owners(&self, interval: &Interval) -> Option<&Owners<T>> {
         let mut tree = self.root.as_deref();
         while let Some(node) = tree {
@@ -100,13 +100,13 @@ impl<T: Clone + Ord> IntervalTree<T> {
         None
     }
 
-    /// Visits the owners of all intervals that contain `key`.
+    /// Visits the watches on all intervals that contain `key`.
     pub(super) fn visit<'a>(&'a self, key: &[u8], visit: &mut impl FnMut(&'a T)) {
         let mut visit_all = |owners: &'a Owners<T>| owners.iter().for_each(&mut *visit);
         visit_containing(self.root.as_deref(), key, &mut visit_all);
     }
 
-    /// The number of owners of all intervals that contain `key`.
+    /// The number of watches on all intervals that contain `key`.
     pub(super) fn count(&self, key: &[u8]) -> usize {
         let mut count = 0;
         visit_containing(self.root.as_deref(), key, &mut |owners: &Owners<T>| {

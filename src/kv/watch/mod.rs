@@ -283,7 +283,8 @@ pub struct History {
     pub events: Vec<Event>,
     /// The first revision that was not read.
     pub next: i64,
-    /// Whether `next` is too large to be read at once. Then a [`RevisionReader`] has to read it.
+    /// Whether revision `next` is too large to be read at once. Then a [`RevisionReader`] has to
+    /// read it.
     pub next_is_large: bool,
     /// The current revision of the store.
     pub revision: i64,
@@ -420,7 +421,8 @@ impl RevisionReader {
         self.ended
     }
 
-    /// Releases the pin. A later step fails if the needed history has been compacted meanwhile.
+    /// Stops protecting this reader's history from compaction. A later step fails if the needed
+    /// history has been compacted meanwhile.
     pub fn release(&mut self) {
         self.pin = None;
     }

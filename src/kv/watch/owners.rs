@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
-/// A non-empty set of owners. It must be dropped once [`Owners::remove`] returns true.
+/// A non-empty set of the watches (owners) of one key or interval. It must be dropped once
+/// [`Owners::remove`] returns true.
 #[derive(Debug)]
 pub(super) enum Owners<T> {
     /// One owner.
     One(T),
-    /// Several owners. The variant stays in use if removals leave only one.
+    /// Several watches. This variant is kept even if removals leave only one watch.
     Several(Box<Several<T>>),
 }
 

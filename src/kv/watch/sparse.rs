@@ -10,8 +10,8 @@ use crate::kv::store::key_index::Version;
 
 use super::{KeySet, Revision, Store};
 
-/// A key set's changes count as sparse if they are at most one in this many of all changes. For
-/// denser changes, scanning the history is faster.
+/// Watched keys count as rarely changed (sparse) if they account for at most `1 / SPARSE_PART` of
+/// all changes. Above that share, scanning the history is faster than searching the key index.
 const SPARSE_PART: usize = 16;
 
 /// All changes of a set of keys from some revision on, in order.

@@ -50,7 +50,7 @@ fn read(reader: &mut ChangeReader, machine: &Machine) -> Vec<(i64, Vec<Event>)> 
 }
 
 #[test]
-fn key_sets_match_etcd() {
+fn watch_interprets_key_and_range_end_as_etcd_does() {
     assert!(keys(b"a", b"").unwrap().contains(b"a"));
     assert!(!keys(b"a", b"").unwrap().contains(b"aa"));
     assert!(keys(b"a", b"c").unwrap().contains(b"b"));
@@ -205,7 +205,7 @@ fn history_is_read_in_whole_revisions_and_not_below_a_compaction() {
 }
 
 #[test]
-fn large_revision_stays_readable_until_released() {
+fn events_of_a_large_revision_survive_compaction_while_pinned() {
     let mut machine = Machine::new();
     for number in 0..10 {
         put(&mut machine, &format!("k{number}"), "v");
@@ -294,7 +294,7 @@ proptest! {
 }
 
 #[test]
-fn search_skips_unwritten_leaves_and_gives_up_on_dense_changes() {
+fn index_search_for_watch_events_succeeds_only_when_changes_are_sparse() {
     let mut machine = Machine::new();
     (0..10_000).for_each(|number| put(&mut machine, &format!("quiet/{number:04}"), ""));
     let from = machine.store().revision() + 1;
