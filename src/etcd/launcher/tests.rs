@@ -268,7 +268,7 @@ fn refusals_name_the_setting_and_the_reason() {
         ("--initial-cluster-state=old", "new or existing"),
         (format!("--name d {THREE}").as_str(), "it lacks this member"),
         ("--auth-token=other", "(from --auth-token)"),
-        (https, "RAFT_TLS_CERT_FILE beside it"),
+        (https, "RAFT_TLS_CERT_FILE to be set too"),
         (
             format!("{https} --cert-file=/c --key-file=/k --client-cert-auth").as_str(),
             "--trusted-ca-file",

@@ -6,10 +6,10 @@ import time
 import aetcd
 import shared
 from shared import (
+    FIXED,
     HOST,
     JOB,
     LOCK,
-    FIXED,
     PAUSE,
     PORT,
     PREFIX,

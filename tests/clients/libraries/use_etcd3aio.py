@@ -6,7 +6,7 @@ import time
 
 import shared
 from etcd3aio import Etcd3Client, prefix_range_end
-from shared import JOB, LOCK, FIXED, PAUSE, PREFIX, REFRESH, RESULT, SERVICE, TTL
+from shared import FIXED, JOB, LOCK, PAUSE, PREFIX, REFRESH, RESULT, SERVICE, TTL
 
 # The library spreads its calls over all endpoints, and keeps using a silent one.
 ENDPOINTS = os.environ["ETCD_BALANCER" if FIXED else "ETCD_ENDPOINTS"].split(",")

@@ -5,10 +5,10 @@ import time
 import etcd3gw
 import shared
 from shared import (
+    FIXED,
     HOST,
     JOB,
     LOCK,
-    FIXED,
     PAUSE,
     PORT,
     PREFIX,

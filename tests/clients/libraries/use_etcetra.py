@@ -6,10 +6,10 @@ import time
 import etcetra
 import shared
 from shared import (
+    FIXED,
     HOST,
     JOB,
     LOCK,
-    FIXED,
     PAUSE,
     PORT,
     PREFIX,
