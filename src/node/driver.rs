@@ -113,7 +113,7 @@ pub struct DriverParts<D: Disk> {
     pub ticker: Ticker,
     /// Lets other threads detect that the event loop hangs.
     pub watchdog: Watchdog,
-    /// The channel on which the loop publishes the member's status.
+    /// The channel on which the event loop publishes the member's status.
     pub status: watch::Sender<Arc<Status>>,
     /// The metrics that the loop updates.
     pub metrics: Arc<Metrics>,
@@ -407,8 +407,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.reporter.transition(before, now, Instant::now());
         // Forget the match indexes, which belong to an earlier term.
         self.match_indexes = MatchIndexes::default();
-        // Publish these fields now, because the next call reads them as `before`. The full status
-        // follows at the end of the iteration.
+        // Publish these status fields now, because the next call of this function compares its new
+        // values with them. The full status is published at the end of the loop iteration.
         self.status.send_modify(|status| {
             let status = Arc::make_mut(status);
             status.role = now.role;
@@ -417,8 +417,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         });
     }
 
-    /// Passes the last contact with the leader, and a new leader's first commit, to the election
-    /// log.
+    /// Notifies the election logger of the last contact with the leader, and of a new leader's
+    /// first commit.
     fn report_contact(&mut self, ticked: bool) {
         let (raft, seen) = (self.engine.raft(), self.engine.seen());
         let leads = seen.role == Role::Leader;
@@ -441,7 +441,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Publishes the status if it changed. If no tick has passed, only an urgent change counts.
+    /// Publishes the status if it has changed. Between ticks, only urgent changes such as a new
+    /// leader are published.
     fn publish(&self, ticked: bool) {
         let next = self.status_now();
         let changed = {

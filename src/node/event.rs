@@ -85,8 +85,8 @@ pub enum Event<T: Replies> {
         reply: T::LeaseTimes,
         /// The sender.
         follower: NodeId,
-        /// The follower's term, read after it had received all of `requests`. Zero means that this
-        /// request does not count towards confirming the leader.
+        /// The follower's term, which it read after receiving all of `requests`. If this is zero,
+        /// the follower does not count towards the quorum that confirms the leader.
         term: Term,
     },
     /// The state machine has halted before an entry that this version does not understand. It stays

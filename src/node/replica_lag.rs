@@ -15,10 +15,11 @@ use crate::os::sync::MutexExt;
 /// How far a replica is behind its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLag {
-    /// The lag in revisions. A lower bound, because the observer may not know the newest revision.
+    /// The lag in revisions. This is a lower bound, because the measuring member might not know the
+    /// newest revision.
     pub(crate) revisions: u64,
-    /// An upper bound on the age of the data. `None` if the replica is not known to have ever been
-    /// current.
+    /// An upper bound on the age of the replica's data, in milliseconds. `None` until the replica
+    /// is first known to be up to date.
     pub(crate) ms: Option<u64>,
 }
 
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_are_stale_beyond_the_limit_and_while_their_age_is_unknown() {
+    fn replica_counts_as_stale_when_its_lag_is_unknown_or_above_the_maximum() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
         let limited = Freshness::new(Some(ms(1000)));
         let unlimited = Freshness::new(None);

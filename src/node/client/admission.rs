@@ -21,7 +21,8 @@ use super::large_writes::{LargeWrites, Turn};
 /// and the send queue to the leader.
 pub const ADMITTED_BYTES_MAX: usize = 64 << 20;
 
-/// The bytes that may wait for admission, as a multiple of the limit. More are refused.
+/// The total size of queued writes may be this many times the limit on writes in flight. Further
+/// writes are refused.
 const WAITING_FACTOR: usize = 4;
 
 /// Admits commands of this member's clients.
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn writes_over_the_budget_wait_in_order() {
+    async fn writes_wait_in_arrival_order_when_too_many_bytes_are_in_flight() {
         let gate = gate();
         let first = gate.admit(LARGE).await.expect("there is room");
         let second = gate.admit(LARGE).await.expect("there is room");
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn write_that_times_out_in_admission_has_no_effect() {
+    async fn write_has_no_effect_when_it_times_out_in_the_admission_queue() {
         let gate = Admission::new(Duration::from_millis(10));
         let _first = gate.admit(ADMITTED_BYTES_MAX).await;
         let why = gate.admit(1).await.expect_err("there is no room");
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacing_does_not_make_writes_fail() {
+    async fn pacing_of_large_writes_does_not_make_them_fail() {
         let gate = gate();
         gate.large_writes().note_small_request();
         let mut writers = JoinSet::new();

@@ -9,7 +9,8 @@ use crate::os::sync::MutexExt;
 /// itself, because the leader may refuse the removal.
 const DURATION: Duration = Duration::from_secs(5);
 
-/// When the latest drain began. Unset until the first drain, so that ordinary calls take no lock.
+/// Holds the time at which this member last began to send its clients elsewhere. It is unset before
+/// the first such drain, so that ordinary calls take no lock.
 #[derive(Default)]
 pub(super) struct Drain(OnceLock<Mutex<Instant>>);
 
@@ -28,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drain_ends_by_itself_and_can_begin_again() {
+    fn client_draining_ends_after_a_fixed_time_whenever_it_is_started() {
         let (drain, start) = (Drain::default(), Instant::now());
         for began in [start, start + 2 * DURATION] {
             assert!(!drain.is_active(|| began));

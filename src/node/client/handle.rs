@@ -131,7 +131,8 @@ impl Handle {
         }
     }
 
-    /// Refuses commands that add data while `disk_space` is short.
+    /// Makes the handle refuse commands that add data whenever `disk_space` reports too little free
+    /// space.
     #[must_use]
     pub fn with_disk_space(mut self, disk_space: DiskSpace) -> Self {
         self.space.disk = disk_space;
@@ -391,8 +392,8 @@ impl<S> Handle<S> {
         self.status.clone()
     }
 
-    /// This member's report for its peers. It is built on the consensus thread, so it does not wait
-    /// for the store.
+    /// Builds the status report that this member sends to its peers. It never waits for the store's
+    /// lock, because it runs on the consensus thread.
     pub fn report(&self) -> MemberReport {
         let (status, level) = (self.status(), self.space.level());
         MemberReport {
@@ -545,7 +546,8 @@ impl<S> Handle<S> {
         while self.is_draining() && self.status().proposals_pending > 0 {
             sleep(DRAIN_INTERVAL).await;
         }
-        // Wait for the earlier reads by queueing one more. If that read fails, so have they.
+        // Wait for the reads in progress by queueing one more read behind them. Ignore its error,
+        // which means that the earlier reads have failed too.
         let _ = self.read_index().await;
     }
 

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pause_follows_each_large_write() {
+    async fn large_write_pacing_inserts_a_pause_between_concurrent_writes() {
         let took = Duration::from_millis(10);
         assert_eq!(begins_ms(3, 2 * MEGABYTE, took).await, [0, 20, 40]);
         assert_eq!(begins_ms(5, MEGABYTE / 2, took).await, [0, 0, 20, 20, 40]);

@@ -50,8 +50,8 @@ impl Leadership {
         self.forwarded.locked().upgrade().map(|target| *target)
     }
 
-    /// Whether a leadership transfer to this member is expected soon. `None` if a member of its
-    /// priority never requests leadership.
+    /// Whether a leadership transfer to this member is expected soon. `None` if this member's
+    /// priority is too low for it to request leadership.
     pub(crate) fn is_awaited(&self) -> Option<bool> {
         self.rank().priority.asks().then(|| self.is_awaited.load(Ordering::Relaxed))
     }

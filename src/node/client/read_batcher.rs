@@ -41,7 +41,7 @@ pub(crate) async fn run_counting(
             let outcome = outcome.await.unwrap_or(Err(RequestError::Stopped));
             metrics.observe_read_index(began.elapsed(), outcome.is_err());
             for read in batch {
-                // The caller may not be waiting any more.
+                // Ignore a send error, because the caller might have stopped waiting.
                 let _ = read.send(outcome);
             }
         });
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn batched_reads_share_one_request_and_its_outcome() {
+    async fn concurrent_reads_share_a_single_read_index_request() {
         let (reads, queued) = mpsc::channel(8);
         let (driver, mut events) = mpsc::channel(8);
         let metrics = DelayMetrics::default();

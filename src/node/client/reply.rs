@@ -62,7 +62,7 @@ impl Replies for ReplyChannels {
 }
 
 impl Reply<ReplyChannels> {
-    /// Sends the error to the caller, which may not be waiting any more.
+    /// Sends the error to the caller, if the caller is still waiting.
     pub fn fail(self, why: RequestError) {
         match self {
             Self::Proposal(reply) => {

@@ -23,7 +23,7 @@ pub async fn run(mut batches: mpsc::UnboundedReceiver<ReplyBatch>) {
 /// Sends the replies of one batch.
 pub fn send(batch: ReplyBatch) {
     for (reply, outcome) in batch {
-        // The caller may not be waiting any more.
+        // Ignore a send error, because the caller might have stopped waiting.
         let _ = reply.send(outcome);
     }
 }

@@ -46,8 +46,8 @@ impl StoreGate {
         self.0.closed_at.locked().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
-    /// Waits until no long write holds the store, and runs `work` while long writes are kept out.
-    /// Cancel safe.
+    /// Waits until no long write holds the store's lock, and then runs `work`. No long write can
+    /// start during `work`. This future is safe to cancel.
     pub(crate) async fn when_open<R>(&self, work: impl FnOnce() -> R) -> R {
         loop {
             if let Some(_inside) = self.enter() {
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn task_waits_only_while_the_gate_is_closed() {
+    fn task_waits_for_the_store_only_while_a_long_write_is_in_progress() {
         let gate = StoreGate::default();
         assert_eq!(gate.when_open(|| 1).now_or_never(), Some(1));
         let closed = gate.close();
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     #[cfg(testpoints)]
-    fn client_thread_panics_when_it_bypasses_the_store_gate() {
+    fn client_thread_panics_when_it_locks_the_store_without_checking_for_long_writes() {
         let passes = |work: fn()| {
             let thread = std::thread::Builder::new().name("clients".to_owned()).spawn(work);
             thread.expect("a thread").join().is_ok()

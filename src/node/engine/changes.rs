@@ -44,8 +44,8 @@ impl<T> Changes<T> {
         self.0.count()
     }
 
-    /// Adds `changes`, which are made in one step. Returns the reply channel if too many wait
-    /// already.
+    /// Queues a request to make all membership `changes` in one step. If the queue is full, returns
+    /// the reply channel as the error.
     pub fn add(&mut self, changes: Vec<Change>, reply: T, deadline: Tick) -> Result<(), T> {
         if self.0.count() >= WAITING_MAX {
             return Err(reply);

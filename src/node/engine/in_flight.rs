@@ -65,8 +65,8 @@ impl InFlightBatches {
         self.batches.push_back(Batch { seq, after, bytes, bytes_before, since });
     }
 
-    /// Removes the oldest batch if it is durable, given that every batch up to `seq` is. Returns
-    /// its actions.
+    /// Removes the oldest batch if its sequence number is at most `seq`, the last durable one.
+    /// Returns the actions that waited for that batch.
     pub fn take_durable(&mut self, seq: PersistSeq) -> Option<AfterSync> {
         if self.batches.front()?.seq > seq {
             return None;
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_stall_timeout_adapts_to_disk_speed_up_to_a_maximum() {
+    fn disk_stall_timeout_grows_up_to_a_maximum_after_slow_writes() {
         let mut batches = InFlightBatches::default();
         push(&mut batches, 1, 300);
         assert!(stalls_after(&mut batches, 5000));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn stall_limit_grows_with_write_size() {
+    fn disk_stall_timeout_is_longer_for_larger_writes() {
         let mut batches = InFlightBatches::default();
         for seq in 1..=8 {
             push(&mut batches, seq, 1 << 20);

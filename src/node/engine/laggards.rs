@@ -49,7 +49,8 @@ pub(super) struct Laggard {
     /// When the follower was last active. On a slow link, this advances far more often than
     /// `progressed_at`.
     heard_at: Tick,
-    /// The follower has caught up if it reaches this index by this tick.
+    /// A target log index and a deadline. The follower counts as caught up if it reaches the index
+    /// before the deadline passes.
     goal: (Index, Tick),
     is_pacing_logged: bool,
 }
@@ -184,8 +185,9 @@ impl<T: Replies> Engine<T> {
         self.progressing().map(|(id, laggard)| (id, laggard.holds)).collect()
     }
 
-    /// The number of ticks in which writers may fill half of the log cache. `None` if writers are
-    /// not paced.
+    /// The rate limit for client writes while a follower catches up, or `None` if there is no
+    /// limit. The limit is returned as a period in ticks: in each period, clients may write half
+    /// the size of the log cache.
     pub(super) fn pace_ticks(&mut self) -> Option<u64> {
         mutate!(WritersUnpaced => return None);
         mutate!(WriterWaitsForReplica if self.has_replica_catching_up()

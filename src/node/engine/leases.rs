@@ -29,24 +29,24 @@ use super::reads::{PendingLeaseRequest, ReadWaiter};
 /// Maximum number of checkpoints per command.
 const CHECKPOINTS_MAX: usize = 256;
 
-/// A lease request whose reply waits until some of its leases have their checkpoints reset, or are
-/// revoked.
+/// A lease request whose reply is delayed until the pending checkpoint resets or revocations of its
+/// leases are applied.
 #[derive(Debug)]
 pub(super) struct AwaitingCheckpoint {
     answers: Vec<Option<LeaseTime>>,
-    /// The leases that still wait, each with its position in `answers`.
+    /// The leases whose result is not known yet, each with its position in `answers`.
     open: Vec<(usize, LeaseId)>,
 }
 
-/// A proposal of the lessor that is not committed.
+/// A lease expiry or checkpoint that was proposed, but is not committed yet.
 #[derive(Debug)]
 enum Proposed {
     Expiry(LeaseId),
     Checkpoints(Vec<LeaseId>),
 }
 
-/// Whether a new leader has started its lease clock. It must first apply the entries of earlier
-/// leaders, because one of them may reset a checkpoint after a keep-alive.
+/// Whether a new leader has started to count down lease TTLs. It must first apply all entries of
+/// earlier terms, because such an entry might restore a renewed lease's full TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Clock {
     /// No entry of the leader's term is committed yet.

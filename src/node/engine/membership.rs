@@ -45,8 +45,8 @@ impl<T> MembershipWork<T> {
         &self.table.peers
     }
 
-    /// Whether no membership work is left for a later tick. `is_removed` says whether this member
-    /// has been removed.
+    /// Whether all membership work is finished, so that later ticks have nothing to do.
+    /// `is_removed` says whether this member has been removed.
     pub(super) fn is_settled(&self, is_removed: bool) -> bool {
         let unreported = is_removed && !self.removed;
         self.settled && !unreported && self.parting.is_empty() && self.changes.count() == 0

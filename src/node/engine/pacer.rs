@@ -35,7 +35,8 @@ pub(super) struct Pacer {
     turns: VecDeque<Turn>,
     has_own_turn: bool,
     held_bytes: usize,
-    /// When the next proposals may proceed, in ticks multiplied by [`Pace::bytes`].
+    /// The earliest time at which the next proposals may proceed. It is stored as the tick number
+    /// multiplied by [`Pace::bytes`].
     due: u128,
 }
 

@@ -10,7 +10,8 @@ use crate::testpoints::mutate;
 use super::super::survey::{LogView, Participation, Probe};
 use super::Engine;
 
-/// The state that limits this member's part in Raft, and that its survey reports draw on.
+/// The limits on this member's participation in Raft, and the engine state that goes into its
+/// survey reports.
 #[derive(Debug)]
 pub(super) struct Gate {
     participation: Participation,
@@ -121,9 +122,9 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Whether this member is a leaderless sole voter whose log is too old to be elected (see
-    /// `Gate::floor`). The caller must then stop the election timer, because a sole voter elects
-    /// itself without a vote request that [`passes`](Self::passes) could block.
+    /// Whether this member is the only voter, and would elect itself although its log is too old
+    /// (see `Gate::floor`). The caller must then stop the election timer. Filtering messages in
+    /// [`passes`](Self::passes) is not enough, because a sole voter sends no vote request.
     pub(super) fn would_elect_itself_below_floor(&self) -> bool {
         mutate!(SoleVoterBelowFloor => return false);
         let raft = &self.raft;
@@ -158,7 +159,7 @@ impl<T: Replies> Engine<T> {
         !matches!(self.gate.participation, Participation::Waiting | Participation::Stopped)
     }
 
-    /// Whether `message` may reach the core, or leave it.
+    /// Whether this member's current level of participation allows it to receive or send `message`.
     pub(super) fn passes(&self, message: &Message) -> bool {
         match (self.gate.participation, &message.body) {
             // This member is empty, but its cluster has data. So it votes only for a candidate with

@@ -45,13 +45,14 @@ impl<R, T> Pending<R, T> {
         self.0.iter_mut().map(|waiting| &mut waiting.request)
     }
 
-    /// Removes the oldest request that is `done`.
+    /// Removes the oldest request that satisfies the predicate `done`, and returns its reply
+    /// channel.
     pub fn take_first(&mut self, done: impl Fn(&R) -> bool) -> Option<T> {
         let at = self.0.iter().position(|waiting| done(&waiting.request))?;
         Some(self.0.remove(at).reply)
     }
 
-    /// Removes all requests that are `done`.
+    /// Removes and returns all requests that satisfy the predicate `done`.
     pub fn take(&mut self, done: impl Fn(&R) -> bool) -> Vec<(R, T)> {
         self.take_if(|waiting| done(&waiting.request))
     }

@@ -36,7 +36,8 @@ struct Waiter<T> {
     arrival: u64,
     /// When the caller stops waiting.
     gives_up: Tick,
-    /// When the submitted proposal expires: at `gives_up`, or earlier if its leader may be lost.
+    /// When the submitted proposal expires. This is normally the tick `gives_up`, but is moved
+    /// earlier if the leader might have failed.
     deadline: Tick,
 }
 
@@ -235,8 +236,8 @@ impl<T> PendingProposals<T> {
         all
     }
 
-    /// Returns the proposals that have expired, with their errors: `in_doubt` for submitted ones,
-    /// `without_effect` for queued ones, which are in no log.
+    /// Returns the expired proposals, each with its error. A submitted proposal gets the error
+    /// `in_doubt`. A queued proposal is in no log, so it gets the error `without_effect`.
     pub fn expired(
         &mut self,
         now: Tick,

@@ -79,7 +79,7 @@ pub struct Reads<T> {
     timeout_min: Tick,
     /// The minimum gap between two read index requests while the first is unanswered.
     spacing: Tick,
-    /// When the latest request was sent.
+    /// When the latest read index request was sent.
     latest: Tick,
     /// The estimated reply time: a maximum that decays slowly.
     reply_ticks: Tick,
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn late_reply_is_valid_and_lengthens_the_retry_timeout() {
+    fn late_read_index_reply_still_serves_the_waiting_read() {
         let mut reads = Reads::new(100, 15, 5);
         reads.add('a', 1000).unwrap();
         reads.requested(id(1), 0);

@@ -20,7 +20,8 @@ use super::pending_proposals::SubmitLimits;
 /// The maximum delay before retrying a proposal that a busy leader refused.
 const BUSY_TICKS: Tick = 2;
 
-/// While writes are rate-limited, the pause between two is at most `request timeout / PAUSE_PART`.
+/// While writes are rate-limited, the pause between two writes is at most the request timeout
+/// divided by this.
 const PAUSE_PART: u32 = 8;
 
 /// While writes are rate-limited, this member's clients submit at most `maximum message size /
@@ -52,8 +53,8 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Passes rate-limited proposals to the Raft core early, if the rate limit was lifted or too
-    /// many bytes are waiting.
+    /// Passes delayed proposals to the Raft core ahead of schedule if the rate limit was lifted, or
+    /// if too many bytes are waiting.
     pub(super) fn release_forwarded(&mut self) {
         if self.pacer.is_empty() {
             return;

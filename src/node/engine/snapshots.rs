@@ -70,8 +70,9 @@ impl<T: Replies> Engine<T> {
         self.snapshots.log_bytes
     }
 
-    /// Handles the core's request to send `peer` a snapshot. A replica is queued, unless its
-    /// transfer is already running. Other members are served at once.
+    /// Handles the Raft core's request to send `peer` a snapshot. A replica must wait in a queue,
+    /// unless its snapshot transfer is already running. For any other member, the transfer starts
+    /// at once.
     pub(super) fn snapshot_wanted(&mut self, peer: NodeId) {
         mark(Mark::SnapshotAwaited);
         if !self.is_replica(peer) || self.is_being_sent_snapshot(peer) {
@@ -83,7 +84,8 @@ impl<T: Replies> Engine<T> {
         self.serve_next_replica();
     }
 
-    /// Starts sending the applied state to `peer`, which then gets the log after it.
+    /// Starts sending a snapshot of the applied state to `peer`. The later log entries follow the
+    /// snapshot.
     pub(super) fn send_snapshot(&mut self, peer: NodeId) {
         // Report a failure if the applied state cannot be sent yet, as on a new leader that is
         // still loading a snapshot itself. The core will retry.

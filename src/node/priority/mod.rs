@@ -45,8 +45,8 @@ impl Priority {
 pub struct Rank {
     /// The member's configured priority.
     pub priority: Priority,
-    /// Whether the member delays its next leadership request for long, because it has lost
-    /// leadership often or its requests have failed.
+    /// Whether the member is in a long backoff before its next leadership request. This follows
+    /// repeated leadership losses or failed requests.
     pub is_backing_off: bool,
     /// An operator has moved leadership away from the member.
     pub has_yielded: bool,
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_best_ready_voter_requests_leadership_from_a_lower_priority_leader() {
+    fn only_the_highest_priority_ready_voter_requests_leadership() {
         for (leader, (third, priority, state), asks) in [
             (4, (3, 1, ""), true),
             (5, (3, 1, ""), false),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_of_priority_zero_chooses_the_best_ready_voter() {
+    fn leader_with_priority_zero_picks_the_highest_priority_ready_voter_as_successor() {
         for (others, expected) in [
             ([voter(1, 1, ""), voter(2, 5, "")], Some(2)),
             ([voter(1, 1, ""), voter(2, 5, "unready")], Some(1)),

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn member_requests_leadership_once_stable_and_then_backs_off() {
+    fn high_priority_member_repeats_its_leadership_request_at_doubling_intervals() {
         let mut preference = started();
         assert_eq!(requests(&mut preference, UNREADY, 100), [0; 0]);
         assert!(preference.is_waiting());
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn unstable_member_does_not_request_leadership() {
+    fn member_does_not_request_leadership_while_its_readiness_or_term_keeps_changing() {
         let mut preference = started();
         for term in 2..20 {
             assert_eq!(requests(&mut preference, FOLLOWS, 15), [0; 0]);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn yielding_to_a_higher_priority_voter_causes_no_backoff() {
+    fn leadership_request_backoff_does_not_grow_when_a_higher_priority_voter_takes_over() {
         let mut preference = leading();
         let outranked = Observation { was_outranked: true, ..MOVED };
         preference.observe(outranked);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn deposed_leader_requests_leadership_again() {
+    fn high_priority_member_requests_leadership_again_after_being_deposed() {
         let mut preference = leading();
         assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
     }
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_request_backoff_grows_until_the_member_leads_for_long() {
+    fn leadership_request_backoff_grows_with_repeated_leadership_losses() {
         let mut preference = started();
         let waits = [1, 3, 5, 7, 9, 11, 13, 15].map(|at| wait_after_fault(&mut preference, at, 20));
         assert_eq!(waits, [2, 2, 2, 8, 32, 128, 512, 512]);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn transfer_or_brief_unreadiness_does_not_count_as_lost_leadership() {
+    fn leadership_loss_count_ignores_requested_transfers_and_brief_unreadiness() {
         assert_eq!(yielded().faults_after_crash(), 0);
         let mut preference = leading();
         for _ in 0..10 {
@@ -320,25 +320,25 @@ mod tests {
     }
 
     #[test]
-    fn no_leadership_transfer_is_expected_during_a_long_backoff() {
+    fn member_does_not_expect_to_lead_soon_after_many_leadership_losses() {
         let waits = |faults| Preference::new(Duration::from_millis(300), faults).is_waiting();
         assert!(waits(FAULTS_FREE + 1) && !waits(FAULTS_FREE + 2));
     }
 
     #[test]
-    fn operator_transfer_is_respected_across_elections() {
+    fn member_does_not_undo_an_operators_leadership_transfer_after_a_later_election() {
         let mut preference = yielded();
         requests(&mut preference, Observation { is_ready: false, ..MOVED }, 5);
         assert_eq!(requests(&mut preference, Observation { term: Term(3), ..MOVED }, 100), [0; 0]);
     }
 
     #[test]
-    fn operator_transfer_is_not_undone_after_a_very_brief_leadership() {
+    fn member_that_led_only_briefly_does_not_undo_an_operators_leadership_transfer() {
         assert_eq!(requests(&mut started(), MOVED, 100), [0; 0]);
     }
 
     #[test]
-    fn operator_transfer_is_forgotten_after_a_partition_or_pause() {
+    fn high_priority_member_requests_leadership_again_after_a_partition_or_pause() {
         let mut cut_off = yielded();
         requests(&mut cut_off, Observation { is_ready: false, ..MOVED }, 10);
         assert_eq!(requests(&mut cut_off, MOVED, 30), [19]);

@@ -53,7 +53,8 @@ pub struct Replayed<D: Disk> {
     pub log_bytes: u64,
     /// The restart counter of the directory.
     pub restarts: u64,
-    /// The store's revision before the first entry in `restored`, then after each applied entry.
+    /// The store's revisions during the replay. The first element is the revision before the
+    /// entries in `restored`. One more element follows for each applied entry.
     pub revisions: Vec<i64>,
 }
 
@@ -293,7 +294,8 @@ impl Replay {
             free_compacted(&mut self.machine);
         }
         while self.entry_bytes > self.cache_bytes_max
-            // Compare indexes, not entry ids: an unapplied entry may have an older term.
+            // Evict only applied entries. Compare indexes rather than entry ids, because an
+            // unapplied entry can have an older term and so a lower id.
             && self.entries.front().is_some_and(|first| first.id.index <= self.applied.index)
         {
             let entry = self.entries.pop_front().expect("the front was just seen");

@@ -43,7 +43,7 @@ fn batch(seq: u64, term: u64, commit: u64, entries: &[EntryId]) -> Persist {
 /// The leader of term 1 wrote entries 1 to 3 but never replicated them. It then receives the next
 /// leader's snapshot, which ends at index 2.
 #[test]
-fn stale_entry_beyond_the_snapshot_is_not_applied() {
+fn log_replay_does_not_apply_an_old_entry_that_a_received_snapshot_discarded() {
     let disk = SimDisk::new(1);
     let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
@@ -72,7 +72,7 @@ fn stale_entry_beyond_the_snapshot_is_not_applied() {
 }
 
 #[test]
-fn compacted_history_is_freed_during_the_replay() {
+fn log_replay_at_startup_frees_compacted_key_versions() {
     let (key, value) = ("key".into(), vec![0; 10_000].into());
     let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
     for compacts in [false, true] {
@@ -121,7 +121,7 @@ fn member_counts_as_empty_when_it_holds_only_the_initial_backup() {
 }
 
 #[test]
-fn replay_halts_before_an_unknown_command_and_keeps_the_rest() {
+fn log_replay_stops_applying_at_an_unknown_command_but_keeps_the_later_entries() {
     let disk = SimDisk::new(1);
     let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
@@ -150,7 +150,7 @@ fn replay_halts_before_an_unknown_command_and_keeps_the_rest() {
 /// Forcing a cluster of one must keep even entries that seem uncommitted, because the lost leader
 /// may have acknowledged them.
 #[test]
-fn forced_single_member_keeps_its_whole_log() {
+fn forcing_a_single_member_cluster_keeps_uncommitted_log_entries() {
     let disk = SimDisk::new(1);
     let ids = [1, 2, 3].map(|raw| NodeId::new(raw).expect("not zero"));
     let identity = Identity { cluster_id: 7, node_id: ids[0] };

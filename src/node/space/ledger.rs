@@ -62,8 +62,9 @@ impl State {
 }
 
 impl Ledger {
-    /// Reserves space for a command if it fits. `level` is read under the ledger's lock, so a
-    /// command that is being applied may count twice, but is never missed.
+    /// Reserves space for a command if it fits the quota. The space usage (`level`) is read under
+    /// the ledger's lock. So a command that is being applied might be counted twice, but is never
+    /// missed.
     pub(super) fn charge(
         &self,
         charge: Charge,
@@ -103,8 +104,8 @@ impl Ledger {
         state.in_flight_bytes -= bytes;
     }
 
-    /// Settles the finished commands whose callers have cancelled. This also drops their results,
-    /// which may pin compacted history.
+    /// Settles the space reservations of commands that finished after their callers cancelled. This
+    /// also drops the commands' results, which might keep compacted history in memory.
     pub(super) fn sweep(&self) {
         self.state.locked().sweep();
     }
@@ -118,7 +119,8 @@ impl Drop for Queued<'_> {
     }
 }
 
-/// The space reserved for one command. Dropping this before [`until`](Self::until) releases it.
+/// A guard for the quota space that is reserved for one command. Dropping the guard without calling
+/// [`until`](Self::until) releases the space.
 #[derive(Debug)]
 pub(crate) struct Charged<'a> {
     ledger: &'a Ledger,

@@ -102,8 +102,9 @@ struct Shared {
     ledger: Ledger,
     /// A fair lock that makes commands wait for space in order of arrival.
     queue: Mutex<()>,
-    /// Lets only one [`Claim::KeptValues`] command at a time into `queue`. Such commands are
-    /// admitted slowly, so a flood of them would otherwise hold up the other writes.
+    /// Lets only one command that reuses stored values ([`Claim::KeptValues`]) into `queue` at a
+    /// time. Such commands are admitted slowly, so a flood of them would otherwise delay other
+    /// writes.
     kept_values_queue: Mutex<()>,
     refused: Notify,
     peers: std::sync::Mutex<Peers>,

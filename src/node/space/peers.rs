@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_is_the_smallest_quota_of_a_voter() {
+    fn cluster_quota_is_the_smallest_quota_among_the_voters() {
         let replica = Change::add_replica(id(3), "node3:5001".to_owned());
         let config = Configuration::of_voters([id(1), id(2)]).changed(&replica).expect("room");
         // This member's own quota is 100.
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn undersized_node_is_refused_when_the_data_do_not_fit() {
+    fn joining_node_is_refused_when_the_data_exceed_its_quota_or_memory() {
         let by_memory = Quota { bytes_min: 10, ..Quota::fixed(100) };
         let capped = Quota { fitting_bytes: 5000, ..by_memory };
         // The voters' quota is 640.

@@ -16,8 +16,9 @@ const FREE_EXTRA_MEMORY_PART: u64 = 8;
 /// Keys of any shape take less memory than this multiple of their size.
 const MEMORY_PER_KEY_BYTE: u64 = 3;
 
-/// The parameters from which a quota is computed. All fields are equal unless the quota is derived
-/// from the memory limit. Members report these parameters to each other.
+/// The parameters from which a quota is computed. For a fixed quota, all fields have the same
+/// value. They differ for a quota that is derived from the memory limit. Members report these
+/// parameters to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     /// The lower bound of the quota, which ensures that an emptied store accepts writes.

@@ -16,9 +16,9 @@ const WINDOW_PART: u64 = 16;
 /// raises the `NOSPACE` alarm, and an active alarm stays active.
 const HEADROOM_PART: u64 = 8;
 
-/// The `NOSPACE` alarm is cleared only if `quota / FREE_NOW_PART` bytes are free right now. The
-/// rest of the required space may come from the next compaction. That compaction needs another
-/// write first, so the alarm cannot wait for it.
+/// The `NOSPACE` alarm is cleared only if `quota / FREE_NOW_PART` bytes are free right now. For the
+/// rest of the headroom, space that the next compaction will free counts too. Waiting for that
+/// compaction would not work: it needs another write first, and the alarm blocks writes.
 const FREE_NOW_PART: u64 = 64;
 
 /// While memory is not short, readers may pin this much compacted history, or as much as the quota
@@ -42,7 +42,7 @@ pub(crate) struct Level {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Limit {
     pub(crate) bytes: u64,
-    /// How much the next compaction will raise the limit.
+    /// The number of bytes by which the next compaction will raise the quota.
     returning_bytes: u64,
     /// The peer whose quota sets the limit. `None` if it is this member's own quota.
     pub(crate) peer: Option<NodeId>,
@@ -111,10 +111,10 @@ impl Level {
         }
     }
 
-    /// Whether this member raises the alarm: after it has refused a write near the limit, or as
-    /// soon as the data exceed its own quota. Without the second rule, a peer that does not know
-    /// this quota would keep writing until this member runs out of memory. A replica's own quota
-    /// raises no alarm.
+    /// Whether this member should raise the `NOSPACE` alarm. It does so after refusing a write near
+    /// the limit. Unless it is a replica, it also does so when the data exceed its own quota.
+    /// Otherwise a peer that does not know this quota could keep writing until this member runs out
+    /// of memory.
     pub(crate) fn raises_alarm(&self, has_refused: bool) -> bool {
         let is_beyond = self.sizes.used > self.quota_bytes && !self.is_replica;
         mutate!(SmallMemberSilent => let is_beyond = false);
@@ -123,8 +123,9 @@ impl Level {
         is_full && !self.has_alarm && !self.sizes.is_shrinking
     }
 
-    /// Whether this member clears an automatic alarm. The member that raised it does so, since only
-    /// it knows its quota for sure. If that member is absent, the leader does.
+    /// Whether this member should clear an automatically raised `NOSPACE` alarm. Normally the
+    /// member that raised the alarm clears it, since only that member knows its own quota for sure.
+    /// If that member is absent, the leader clears the alarm.
     pub(crate) fn clears_alarm(&self, raiser: Raiser, leads: bool) -> bool {
         mutate!(AlarmClearedByLargerMember if leads => return self.has_headroom());
         self.has_headroom()
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn command_is_proposed_only_if_it_fits_with_the_commands_in_flight() {
+    fn write_is_proposed_only_if_it_fits_the_quota_together_with_writes_in_flight() {
         for (level, expected_bytes, worst_bytes, in_flight_bytes, decision, case) in [
             (level(1590), 10, 10, 0, Propose, "it just fits"),
             (level(1590), 11, 11, 0, Refuse, "it does not fit"),
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn alarm_is_cleared_only_by_the_member_responsible_for_it() {
+    fn leader_clears_the_nospace_alarm_of_a_peer_only_when_that_peer_is_absent() {
         // `expected` says whether the alarm is cleared: `[on a follower, on the leader]`.
         for (level, raiser, expected) in [
             (level(1400), Raiser::Itself, [true, true]),
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn reader_is_aborted_only_if_it_pins_too_much_history() {
+    fn long_read_is_aborted_only_if_it_keeps_too_much_compacted_history_in_memory() {
         // `expected` says whether the reader is aborted: `[with enough memory, with too little]`.
         for (used, held, expected) in [
             (600, 1000, [false, false]),

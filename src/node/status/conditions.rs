@@ -26,12 +26,14 @@ pub struct Conditions {
     pub(crate) disk_stalled: bool,
     pub(crate) disk_damaged: bool,
     pub(crate) lacks_data: bool,
-    /// The member's directory has the cluster's data, although it may not serve them yet.
+    /// The member's directory holds the cluster's data, even if the member is not yet allowed to
+    /// serve them.
     pub(crate) is_intact: bool,
     /// What the member's startup is waiting for, and the remedy. Not sent to peers.
     #[serde(skip)]
     pub(crate) start_awaits: Option<String>,
-    /// What an empty member's survey is waiting for, and the remedy. Not sent to peers.
+    /// A message for the operator: what this empty member is waiting to hear from its peers, and
+    /// how to fix that. It is not sent to peers.
     #[serde(skip)]
     pub(crate) survey_awaits: Option<String>,
     /// The bytes received so far of an incoming snapshot.
@@ -52,7 +54,7 @@ pub struct Conditions {
     pub(crate) is_restore_ignored: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
-    /// How far the member is behind. `None` unless it is a replica.
+    /// How far this replica lags behind its cluster. `None` for other kinds of member.
     pub(crate) replica_lag: Option<ReplicaLag>,
     #[serde(rename = "standing")]
     pub(crate) rank: Rank,

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn times_of_replaced_entries_are_dropped() {
+    fn entry_timings_are_dropped_when_a_new_leader_overwrites_the_entries() {
         let times = EntryTimes::new(true);
         times.writing(&batch(1, 1..=3));
         times.writing(&batch(2, 4..=5));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_bounded_and_recorded_only_when_enabled() {
+    fn entry_timings_are_kept_only_for_the_newest_batches() {
         let times = EntryTimes::new(true);
         for number in 1..=BATCHES_MAX as u64 + 1 {
             times.writing(&batch(number, number..=number));

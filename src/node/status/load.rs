@@ -76,8 +76,8 @@ impl LoadHistory {
         }
     }
 
-    /// The samples after `at_ms`, which is the time of the caller's latest sample. Returns all
-    /// samples if `at_ms` is later than all of them, which means that the clock was set back.
+    /// Returns the samples that are newer than `at_ms`, the time of the caller's latest sample. If
+    /// `at_ms` is later than every sample, the clock was set back, so all samples are returned.
     pub fn after(&self, at_ms: u64) -> Vec<LoadSample> {
         self.counted_after(at_ms).into_iter().map(|sample| sample.load).collect()
     }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn history_keeps_latest_samples_and_returns_only_new_ones() {
+    fn load_history_returns_only_the_samples_after_the_requested_time() {
         let history = LoadHistory::default();
         assert_eq!((history.latest_ms(), history.after(0)), (0, vec![]));
         history.add(samples(1..=1000));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_replaced_when_the_clock_goes_back() {
+    fn load_history_drops_future_samples_when_the_clock_is_set_back() {
         let (own, seen) = (LoadHistory::default(), LoadHistory::default());
         own.add(samples(1..=100));
         seen.add(own.after(0));

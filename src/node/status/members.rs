@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn members_follow_log_and_published_names() {
+    fn member_list_shows_the_names_and_addresses_from_the_latest_configuration() {
         let members = Members::new(Vec::new());
         members.introduce(id(2), "two".to_owned(), "two:2379".to_owned());
         let mut config = Configuration::of_voters([id(1)]);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_of_unknown_members_are_bounded() {
+    fn member_list_keeps_a_limited_number_of_names_for_unknown_member_ids() {
         let members = Members::new(Vec::new());
         for raw in 1..1000 {
             members.introduce(id(raw), "x".to_owned(), "x:1".to_owned());

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 
 use crate::raft::{Index, NodeId, Role, Term};
 
-/// Each follower of a leader, with the index up to which its log is known to match the leader's.
+/// The match index of each follower: the last index at which its log is known to equal the
+/// leader's.
 pub type MatchIndexes = Arc<BTreeMap<NodeId, Index>>;
 
 /// A snapshot of one member's state. Published by the driver whenever it changes.
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_change_is_urgent_for_a_leader_change_but_not_for_a_write() {
+    fn status_is_published_at_once_after_a_leader_change_but_not_after_a_write() {
         let last = Status::leading(NodeId::new(1).expect("positive"));
         let written = Status { commit: Index(9), last_index: Index(9), ..last.clone() };
         assert!(!written.is_urgent_since(&last));
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn index_change_updates_status_without_waking_watchers() {
+    fn new_commit_index_is_published_without_waking_status_subscribers() {
         let leads = Status::leading(NodeId::new(1).expect("positive"));
         let (published, mut seen) = watch::channel(Arc::new(leads.clone()));
         let written = Status { commit: Index(9), applied: Index(8), ..leads };

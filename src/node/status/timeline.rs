@@ -15,7 +15,7 @@ use super::TimelineEvent;
 /// Maximum number of events kept.
 const EVENTS_MAX: usize = 64;
 
-/// The events, oldest first. Clones share them.
+/// The latest leader changes, oldest first. Clones of a `Timeline` share one list.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline(Arc<Shared>);
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_events_are_kept() {
+    fn leader_change_timeline_keeps_only_the_newest_events() {
         let timeline = Timeline::default();
         for term in 0..100 {
             timeline.add(Term(term), format!("event {term}"));

@@ -56,7 +56,7 @@ impl TimeoutReport {
             warn!(
                 min_ms = least.as_millis() as u64,
                 max_ms = longest.as_millis() as u64,
-                "heartbeats are late again and again: election timeouts are stretched. Give the \
+                "heartbeats are late repeatedly, so election timeouts were lengthened. Give the \
                  members more processor time, or set RAFT_ELECTION_TIMEOUT_MIN_MS and \
                  RAFT_ELECTION_TIMEOUT_MAX_MS to the min_ms and max_ms shown here"
             );
@@ -67,7 +67,7 @@ impl TimeoutReport {
             info!(
                 min_ms = least.as_millis() as u64,
                 max_ms = longest.as_millis() as u64,
-                "heartbeats are on time again: election timeouts are shorter"
+                "heartbeats are on time again, so election timeouts were shortened"
             );
         }
         least.as_secs_f64()
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shorter_election_timeout_is_logged_only_after_it_has_lasted() {
+    fn drop_in_the_election_timeout_is_logged_only_after_it_persists_for_many_ticks() {
         let mut report = TimeoutReport::new(Duration::from_millis(5));
         assert!((report.report(30, 60) - 0.15).abs() < 1e-9);
         assert_eq!(report.class, Class::Configured);

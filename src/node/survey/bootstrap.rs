@@ -35,8 +35,8 @@ impl Survey {
     /// It first waits for incoming surveys. Example: member 1 began alone, member 2 joined, and
     /// member 1 loses its volume. It knows no peer, so only member 2's call reveals the cluster.
     pub(super) fn may_form(&self, now_ms: u64) -> bool {
-        // Pass `true` for "a majority is empty" without checking: otherwise the election fails
-        // anyway.
+        // Assume that a majority of the initial members is empty (the argument `true`). No check is
+        // needed, because the first election fails without such a majority.
         let is_allowed =
             self.settings.formation.allows(true, self.settings.initial.is_subset(&self.empty));
         mutate!(FormationIgnored => let is_allowed = true);

@@ -16,8 +16,9 @@ use super::report::{Answers, Report};
 pub(super) struct Clones {
     /// The process that answers at the address of each peer.
     answers: BTreeMap<NodeId, Answers>,
-    /// The peers that reach a different process at this member's address. Each value holds the
-    /// peer's process id, and the peer's first count of answers from that different process.
+    /// The peers that reach another process, a possible clone, at this member's address. Each value
+    /// holds the peer's process id, and the first count that the peer reported of that other
+    /// process's answers.
     rivals: BTreeMap<NodeId, (u64, Answers)>,
 }
 

@@ -16,8 +16,9 @@ use super::succession;
 pub(super) fn reason_to_stop(member: &Report, reporter: &Report) -> Option<FenceReason> {
     if let Some(origin_ms) = reporter.superseded_by {
         // The reporter's history was superseded, so the members that share it stop too. Example:
-        // members 1 and 2 form a cluster by accident, and member 4 joins it. Old member 3 returns
-        // and stops member 1. Member 4 may not reach member 3, but stops on member 1's report.
+        // member 3 has the original data, and is down. Members 1 and 2 form a new cluster by
+        // accident, and member 4 joins it. Member 3 returns and stops member 1. Member 1's report
+        // then stops member 4, even if member 4 cannot reach member 3.
         let have_met = member.knows(reporter) && reporter.knows(member);
         let follows = have_met && member.origin_ms > origin_ms && reporter.has_history();
         mutate!(SideNotTold => let follows = false);
@@ -188,7 +189,8 @@ pub(super) fn newer(reason: FenceReason, member: &Report, reporter: &Report) -> 
     let here_if = |is_here| if is_here { Newer::Here } else { Newer::There };
     match reason {
         FenceReason::Superseded if is_outdated(member, reporter) => Newer::There,
-        // The logs of two histories cannot be compared, and each may have later writes.
+        // Neither side is known to be newer: logs of different histories cannot be compared, and
+        // both might have later writes.
         FenceReason::Superseded | FenceReason::Replaced => Newer::Unknown,
         FenceReason::ClusterLeft => match reporter.ancestry.force_from(member.cluster_id) {
             Some(Force { first, .. }) if *first != EntryId::default() => {

@@ -1,4 +1,4 @@
-//! Evaluates the report of another process.
+//! Evaluates the survey report of another process, and decides whether this member must stop.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,9 @@ use super::types::{Finding, Local, ReportSource, Verdict};
 use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, same_cluster, succession};
 
 impl Survey {
-    /// Evaluates the report of another process. `local` must be taken after the report arrived, and
-    /// probe the same log index.
+    /// Evaluates the survey report of another process. The caller must capture this member's state
+    /// (`local`) after the report arrived. Both must describe the log entry at the same probe
+    /// index.
     pub fn on_report(
         &mut self,
         local: &Local,
@@ -84,8 +85,8 @@ impl Survey {
         let is_asked = asked.is_some() && !own.has_history() && (is_listed || may_form);
         // A member without client data also accepts evidence from a forced or restored successor
         // cluster that no longer lists it. Example: member 1 forces a new cluster and removes
-        // members 2 and 3. If they return empty, its report keeps them from forming the old cluster
-        // again.
+        // members 2 and 3. If members 2 and 3 return empty, member 1's report keeps them from
+        // forming the old cluster again.
         let is_of_family = sender.family == Some(own.cluster_id) && sender.has_history();
         let is_successor =
             sender.has_left(own) || (is_of_family && sender.cluster_id != own.cluster_id);
@@ -101,8 +102,8 @@ impl Survey {
         if !own.targets.is_empty() && succession::is_unrecorded_successor(own, sender) {
             return self.on_reason(FenceReason::ClusterLeft, own, sender, local.now_ms);
         }
-        // The sender is not known to belong to this cluster. It can stop this member only if the
-        // two clusters were one, until an operator forced a new cluster.
+        // The sender is not known to belong to this cluster. Its report can stop this member only
+        // if an operator split the two clusters by forcing a new cluster.
         if !is_heeded && !same_cluster::are_compared(caller, receiver) {
             let reason = FenceReason::ClusterLeft;
             let is_left = succession::are_parted_by_force(own, sender)
@@ -113,7 +114,8 @@ impl Survey {
                 non_member
             };
         }
-        // From here on, `asked` is set only if the sender answered at its listed address.
+        // From here on, keep the surveyed address (`asked`) only if it is the sender's address in
+        // the member list.
         let asked = asked.filter(|_| is_listed);
         if asked.is_some() && self.clones.on_answer(own, sender) {
             self.fence(FenceReason::Cloned, own, sender);
@@ -143,8 +145,8 @@ impl Survey {
         self.on_same_history(local, own, sender).or(recreated)
     }
 
-    /// Whether the sender serves a cluster that does not expect this member. A cluster with another
-    /// id counts only if this member is empty, and has not found its own cluster.
+    /// Whether the sender serves a cluster that does not expect this member. If the cluster ids
+    /// differ, this is true only for an empty member that has not found its own cluster.
     fn is_left_out(&self, own: &Report, sender: &Report) -> bool {
         let is_unexpected = if sender.cluster_id == own.cluster_id {
             !sender.may_list(own.id)
@@ -235,7 +237,8 @@ impl Survey {
         }
     }
 
-    /// Adopts a peer's ancestry if it is more complete. All members of a cluster have the same one.
+    /// Adopts a peer's ancestry (the cluster's record of restores and forced recoveries) if it is
+    /// more complete than this member's copy.
     fn learn_ancestry(&mut self, reported: &Ancestry) {
         mutate!(ForceNotReplicated => return);
         let own = &mut self.settings.lineage.ancestry;
@@ -312,9 +315,10 @@ impl Survey {
             return self.settings.initial.len() == 1;
         }
         mutate!(StrandedWaits => return false);
-        // A joining member asks again if all peers that it knows are gone, because it follows no
-        // unknown leader. Example: member 4 is accepted by members 1 to 3, which are replaced by
-        // members 5 to 7 before it gets any data. When member 5 calls, member 4 asks to join again.
+        // A joining member repeats its join request if all peers that it knows are gone, because it
+        // does not follow an unknown leader. Example: members 1 to 3 accept member 4. Before member
+        // 4 gets any data, they are replaced by members 5 to 7. When member 5 calls, member 4 asks
+        // to join again.
         let is_stranded = local.now_ms >= SETTLE_MS
             && self.led_ms.is_none()
             && self.peers.is_empty()
@@ -337,7 +341,7 @@ fn awaits_restore(own: &Report, sender: &Report) -> bool {
     sender.names_backup && sender.family == Some(own.cluster_id) && is_listed && own.is_unused
 }
 
-/// Whether the sender has joined this history after the end of this member's log.
+/// Whether the sender joined this cluster so recently that this member's log does not list it yet.
 fn is_newcomer(local: &Local, own: &Report, sender: &Report) -> bool {
     let config = &local.log.config;
     own.has_history()

@@ -97,8 +97,8 @@ pub struct Survey {
     /// The address of a serving cluster that does not expect this member ([`Stall::LeftOut`]).
     left_out_at: Option<String>,
     rollback: Option<Rollback>,
-    /// Set if a new cluster was forced from this one, but runs at no member's address. Such a
-    /// cluster may come from a copied volume.
+    /// The pending decision to fence this member because a new cluster was forced from this one. It
+    /// is set if the new cluster uses no member's address, and so might come from a copied volume.
     forced: Option<Suspicion>,
     /// The founding time of the history that has superseded this member's history.
     superseded_by: Option<u64>,
@@ -121,7 +121,8 @@ struct Suspicion {
 #[derive(Debug)]
 struct Rollback {
     fence: Fence,
-    /// The last committed entry of the peer that revealed the rollback. No lost entry is later.
+    /// The last committed entry of the peer that revealed the rollback. All entries that this
+    /// member lost are at or before this entry.
     committed: EntryId,
     /// When a peer confirmed that this process answers at the member's address. The rebuild waits
     /// for this confirmation: a clone also looks rolled back, and must not replace the original.
@@ -212,8 +213,8 @@ impl Survey {
         self.peers.on_unsupported(address);
     }
 
-    /// Records that peer `by` has permanently refused this member's connection or, if `why` is
-    /// `None`, has accepted it. Returns whether that is a change.
+    /// Records how the peer `by` answered this member's connection. `why` is the reason for a
+    /// permanent refusal, or `None` for acceptance. Returns whether the peer's answer has changed.
     pub fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> bool {
         if why.is_none() {
             self.schedule.on_connection(by, true);

@@ -24,9 +24,9 @@ use super::{LISTEN_MS, SETTLE_MS};
 
 /// How long freshly started members wait for the remaining members before they hold an election.
 const ASSEMBLY_MS: u64 = 3000;
-/// For this long after its start, a member votes only for candidates that have even the uncommitted
-/// entries of its peers. The rule expires because the member with those entries may be unable to
-/// win.
+/// For this long after its start, a member votes only for a candidate that has all of its peers'
+/// entries, including uncommitted ones. The rule expires because such a candidate might be unable
+/// to win.
 const UNCOMMITTED_MS: u64 = 10_000;
 /// Maximum number of tracked members that the local log does not list. Any host can claim to be
 /// such a member.
@@ -34,7 +34,7 @@ const NEWCOMERS_MAX: usize = 16;
 /// An entry id that no log reaches. A member that requires it of candidates votes for nobody.
 const UNREACHED: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX) };
 
-/// The latest survey response from each peer that shares this member's history.
+/// The latest survey response from each peer that has the same cluster history as this member.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     reports: BTreeMap<String, Report>,
@@ -148,8 +148,8 @@ impl Peers {
             && self.reports.values().all(|peer| peer.is_starting)
     }
 
-    /// The entry that a candidate's log must reach to get the vote of a member that has just
-    /// started.
+    /// The minimum last log entry that a candidate needs to get this member's vote. It applies
+    /// while this member has only just started.
     pub(super) fn floor(&self, log: &LogView, now_ms: u64, is_assembling: bool) -> EntryId {
         if is_assembling {
             return UNREACHED;
@@ -178,8 +178,9 @@ impl Peers {
         self.reports.values().any(|peer| peer.leads || peer.has_leader == Some(true))
     }
 
-    /// Whether there is no quorum without the member `own`, whose disk was rolled back. Rolled-back
-    /// peers with lower ids do not count towards the quorum, because they are rebuilt first.
+    /// Whether the cluster needs this member (`own`) for a quorum, although its disk was rolled
+    /// back. Rolled-back peers with lower ids do not count towards the quorum, because they are
+    /// rebuilt first.
     pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
         let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
         !is_quorum(&log.config, |id| counts(id) || self.is_unsurveyed(log, id))

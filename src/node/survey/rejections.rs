@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn member_with_data_continues_while_a_quorum_accepts_it() {
+    fn member_with_data_keeps_running_when_only_a_minority_rejects_it() {
         type Row<'a> = ([&'a [u64]; 2], &'a [u64], bool);
         let table: [Row<'_>; 8] = [
             ([&[1, 2, 3], &[]], &[3], false),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn single_peer_rejection_stops_an_empty_or_abandoned_member() {
+    fn member_without_data_exits_when_a_single_peer_rejects_it() {
         let voters: [&[u64]; 2] = [&[1, 2, 3], &[]];
         let table = [
             (OtherDirectory, true, true),

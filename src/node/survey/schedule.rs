@@ -151,8 +151,9 @@ impl Survey {
         let was_calm = schedule.is_calm;
         schedule.is_calm = *now_ms >= schedule.news_ms + SETTLE_MS;
         if was_calm && !schedule.is_calm {
-            // Surveys become frequent again. For addresses not surveyed recently, compare the logs
-            // at the current commit index, so that the next survey checks the latest entries.
+            // Surveys become frequent again. If an address was not surveyed recently, make its next
+            // survey compare the logs at the current commit index, so that the latest entries are
+            // checked.
             let is_old = |last: &&mut Target| last.asked_ms + SURVEY_INTERVAL_MS < *now_ms;
             for last in schedule.targets.values_mut().filter(is_old) {
                 last.probe = log.committed.index;

@@ -7,11 +7,10 @@ use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether the two clusters were one until an operator forced a new cluster. Their equal founding
-/// times show this even after each side has removed the members of the other.
-///
-/// Example: member 1 is forced, and removes the lost members 2 and 3. If they return, they still
-/// stop when they reach member 1.
+/// Whether an operator split the two clusters by forcing a new cluster. Their equal founding times
+/// show this even after each side has removed the members of the other. Example: member 1 forces a
+/// new cluster, and removes the lost members 2 and 3. If those return, they still stop when they
+/// reach member 1.
 pub(super) fn are_parted_by_force(first: &Report, second: &Report) -> bool {
     let is_recorded =
         first.has_left(second) || second.has_left(first) || fork(first, second).is_some();

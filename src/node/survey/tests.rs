@@ -76,7 +76,7 @@ fn younger_cluster_stops_when_two_histories_conflict() {
 }
 
 #[test]
-fn new_import_ignores_a_leftover_member_of_an_earlier_migration() {
+fn cluster_imported_from_etcd_ignores_a_member_left_from_an_earlier_import() {
     for (imported_index, has_leader, is_stopped) in
         [(9, false, false), (8, false, true), (9, true, true)]
     {
@@ -90,7 +90,7 @@ fn new_import_ignores_a_leftover_member_of_an_earlier_migration() {
 }
 
 #[test]
-fn harmless_directory_id_mismatch_stops_no_member() {
+fn no_member_stops_when_data_directory_ids_differ_within_one_cluster_history() {
     let away = report(3, 100, [11, 12, 13]);
     let rebuilt = report(1, 200, [DirectoryId::new(1, 21).0, 12, 0]);
     let met_another = report(2, 150, [21, 12, 13]);
@@ -100,7 +100,7 @@ fn harmless_directory_id_mismatch_stops_no_member() {
 }
 
 #[test]
-fn restored_cluster_stops_the_old_cluster_once_it_has_a_quorum() {
+fn old_cluster_stops_once_the_restored_cluster_has_a_quorum() {
     let old = report(3, 100, [11, 12, 13]);
     let restored = Report { cluster_id: 8, ..report(1, 200, [21, 22, 0]) };
     assert_eq!(stops(&old, &restored), [None; 2]);
@@ -125,7 +125,7 @@ fn survey_compares_histories_only_when_the_member_addresses_match() {
 }
 
 #[test]
-fn member_counts_as_newer_when_the_forced_cluster_lacks_its_entries() {
+fn old_member_has_the_newer_data_when_a_forced_new_cluster_lacks_its_entries() {
     let left = report(3, 100, [11, 12, 13]);
     for (index, newer) in [(9, Newer::Here), (10, Newer::There)] {
         let mut forced = forced(1, 500, 1);
@@ -135,7 +135,7 @@ fn member_counts_as_newer_when_the_forced_cluster_lacks_its_entries() {
 }
 
 #[test]
-fn fenced_member_knows_who_has_newer_data_only_when_the_histories_match() {
+fn survey_names_the_member_with_newer_data_only_when_both_share_a_history() {
     let old = report(1, 100, [11, 12, 13]);
     let rebuilt = |random| DirectoryId::new(1, random).0;
     let at =
@@ -165,7 +165,7 @@ fn forced(by: u64, at_ms: u64, voters: u64) -> Report {
 }
 
 #[test]
-fn exactly_one_of_two_forced_clusters_stops() {
+fn exactly_one_cluster_stops_when_two_members_each_force_a_new_cluster() {
     for (yields, stands, case) in [
         (forced(1, 500, 1), forced(2, 600, 1), "the later force wins"),
         (forced(1, 500, 3), forced(2, 600, 3), "the later force wins if both have three voters"),
@@ -184,7 +184,7 @@ fn exactly_one_of_two_forced_clusters_stops() {
 }
 
 #[test]
-fn member_stops_when_another_cluster_id_has_the_same_founding_time() {
+fn member_stops_when_a_peer_reports_the_same_founding_time_but_another_cluster_id() {
     for (origin_ms, is_left) in [(100, true), (50, false)] {
         let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
         local.log.peers = local.log.members.clone();
@@ -196,7 +196,7 @@ fn member_stops_when_another_cluster_id_has_the_same_founding_time() {
 }
 
 #[test]
-fn old_cluster_stops_only_when_most_of_its_voters_were_restored() {
+fn old_cluster_stops_only_when_most_of_its_voters_are_in_a_restored_cluster() {
     let old = report(3, 100, [11, 12, 13]);
     let restored =
         |directories| Report { cluster_id: 8, leads: true, ..report(1, 200, directories) };

@@ -59,7 +59,7 @@ pub struct Settings {
     pub process: u64,
     /// The origin of this member's history, as stored by earlier runs.
     pub lineage: Lineage,
-    /// The initial members, if this member can form a cluster with them; else none.
+    /// The initial members with which this member can form a cluster. Empty if it cannot form one.
     pub initial: BTreeSet<NodeId>,
     /// The peer addresses that the operator has configured.
     pub configured: BTreeSet<String>,
@@ -169,6 +169,6 @@ pub enum Finding {
     RolledBack,
     /// The sender is ahead: this member has lost entries that it once acknowledged to the sender.
     Ahead,
-    /// The sender has committed entries that differ from this leader's.
+    /// This member leads, and the sender's committed entries differ from this member's entries.
     Contradicts,
 }

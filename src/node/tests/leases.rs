@@ -70,7 +70,7 @@ fn lease_expires_under_write_overload() {
 /// The previous leader renewed a lease, and reset its checkpoint. The new leader is slow to apply
 /// that reset, and must not expire the lease meanwhile.
 #[test]
-fn no_lease_expires_before_earlier_terms_are_applied() {
+fn new_leader_expires_no_lease_until_it_has_applied_the_entries_of_earlier_terms() {
     let (mut cluster, leader) = cluster();
     cluster.tick(3 * TICKS_PER_SECOND);
     assert_eq!(revocations(&cluster), 0, "the checkpoint may be stale until the log is applied");

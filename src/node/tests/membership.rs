@@ -1,4 +1,4 @@
-//! Membership changes, and the replies to their callers.
+//! Tests of membership changes, and of the replies to their callers.
 
 use super::*;
 use crate::raft::{Change, ChangeError, TargetRole};
@@ -19,7 +19,7 @@ fn learner(raw: u64) -> Vec<Change> {
 }
 
 #[test]
-fn change_is_answered_by_the_member_that_received_it() {
+fn follower_replies_to_its_caller_after_forwarding_a_membership_change() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -32,7 +32,7 @@ fn change_is_answered_by_the_member_that_received_it() {
 }
 
 #[test]
-fn duplicate_change_is_applied_once_and_refused_once() {
+fn second_of_two_identical_membership_changes_is_refused() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -44,7 +44,7 @@ fn duplicate_change_is_applied_once_and_refused_once() {
 }
 
 #[test]
-fn concurrent_changes_are_serialized() {
+fn concurrent_membership_changes_are_applied_one_after_another() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -59,7 +59,7 @@ fn concurrent_changes_are_serialized() {
 }
 
 #[test]
-fn change_lost_with_its_leader_is_resubmitted_once() {
+fn membership_change_is_resubmitted_once_when_the_leader_dies_before_replicating_it() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     cluster.tick(11);
@@ -78,7 +78,7 @@ fn change_lost_with_its_leader_is_resubmitted_once() {
 /// Member 1 forwards a change to leader 3, which is then lost. By the time member 1 receives the
 /// log, leader 2 has completed that change and made another.
 #[test]
-fn change_completed_by_the_next_leader_succeeds_without_resubmission() {
+fn membership_change_is_not_resubmitted_when_the_next_leader_has_completed_it() {
     let mut cluster = Cluster::new();
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
@@ -188,7 +188,7 @@ fn restarted_member_dials_a_peer_whose_removal_is_uncommitted() {
 }
 
 #[test]
-fn joining_member_uses_address_overrides_before_its_first_configuration() {
+fn joining_member_dials_overridden_peer_addresses_before_it_knows_the_membership() {
     let mut config = config(id(3));
     config.raft.address_overrides = [(id(1), "proxy:5001".to_owned())].into();
     let blank = Restored {

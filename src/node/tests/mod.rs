@@ -306,7 +306,7 @@ fn follower_read_waits_for_the_leaders_commit_index() {
 }
 
 #[test]
-fn command_lost_with_its_leader_is_resubmitted_once() {
+fn command_is_resubmitted_once_when_the_leader_dies_before_receiving_it() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     let asked = follower_of(old);
@@ -350,7 +350,7 @@ fn command_replicated_before_its_leader_crashes_is_applied_once() {
 }
 
 #[test]
-fn command_arriving_with_a_new_term_is_submitted_once() {
+fn follower_forwards_a_command_only_once_when_it_arrives_during_a_term_change() {
     let mut cluster = Cluster::new();
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
@@ -406,7 +406,7 @@ fn requests_are_refused_when_too_many_are_pending() {
 }
 
 #[test]
-fn stopping_leader_transfers_without_failing_requests() {
+fn no_request_fails_when_a_leader_transfers_leadership_at_shutdown() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     cluster.give(old, Event::Stop);

@@ -3,8 +3,8 @@
 use super::*;
 use crate::raft::{Proposal, RequestId};
 
-/// A cluster whose `leader` accepts `room_bytes` of uncommitted proposals. The followers assume
-/// that the leader accepts `share_of` bytes, and forward accordingly.
+/// Creates a cluster whose leader accepts up to `room_bytes` of uncommitted proposals. The
+/// followers assume that this limit is `share_of` bytes when they forward proposals.
 fn cluster(leader: u64, room_bytes: usize, share_of: usize) -> Cluster {
     Cluster::with(|member| {
         let mut config = config(member);
@@ -51,7 +51,7 @@ fn lead(cluster: &mut Cluster) {
 }
 
 #[test]
-fn excess_writes_wait_and_are_served_in_order() {
+fn writes_beyond_the_leaders_uncommitted_bytes_limit_are_served_later_in_order() {
     let mut cluster = cluster(1, 600, 600);
     lead(&mut cluster);
     for reply in 0..20 {
@@ -71,7 +71,7 @@ fn excess_writes_wait_and_are_served_in_order() {
 }
 
 #[test]
-fn proposal_refused_by_a_full_leader_is_forwarded_again() {
+fn follower_forwards_a_proposal_again_after_an_overloaded_leader_refuses_it() {
     let mut cluster = cluster(1, 400, 1 << 20);
     lead(&mut cluster);
     for reply in 0..30 {

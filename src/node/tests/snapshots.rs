@@ -57,7 +57,7 @@ fn message(from: u64, term: u64, body: Body) -> Event<u32> {
 /// The follower's disk has space for only one snapshot. So a stale snapshot from a deposed leader
 /// must be deleted before the next can be stored.
 #[test]
-fn ignored_snapshot_is_removed_to_make_room_for_the_next() {
+fn follower_deletes_a_deposed_leaders_snapshot_to_make_room_for_the_next_snapshot() {
     let (disk, identity) = (SimDisk::new(1), Identity { cluster_id: 7, node_id: id(1) });
     let options = Options {
         segment_bytes: 8192,

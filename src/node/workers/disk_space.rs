@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tracing::{info, warn};
 
-/// Free space below this counts as low. The margin is for the snapshot that follows deletions.
+/// Free disk space below this counts as low. This much is kept free so that a snapshot can still be
+/// written after keys are deleted.
 pub const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// The state of the free space, shared between threads. It counts as sufficient until the first
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_space_clears_with_hysteresis() {
+    fn disk_space_counts_as_low_until_twice_the_minimum_is_free() {
         let space = DiskSpace::default();
         assert!(!space.is_short(), "space counts as sufficient before the first check");
         space.record_free_bytes(FREE_BYTES_MIN);

@@ -117,7 +117,7 @@ impl<D: Disk> Snapshotter<D> {
                 }
                 Err(error) => {
                     let last_index = meta.last.index.0;
-                    warn!(last_index, %error, "snapshot not written; it will be retried");
+                    warn!(last_index, %error, "could not write a snapshot to disk; will retry");
                     self.done.blocking_send(Event::SnapshotFailed).is_ok()
                 }
             };

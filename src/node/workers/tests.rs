@@ -61,7 +61,7 @@ fn transfer(puts: usize, follower: &Applier<SimDisk>) -> (SnapshotMeta, StoreHas
 }
 
 #[test]
-fn received_snapshot_stays_in_memory_only_when_it_fits_the_limit() {
+fn received_snapshot_stays_decoded_only_when_it_fits_the_memory_limit() {
     for (old, new, is_staged) in [(0, 30, true), (1, 30, true), (5, 10, true), (5, 16, false)] {
         let (mut follower, _) = member(old);
         let (meta, sent) = transfer(new, &follower);
@@ -74,7 +74,7 @@ fn received_snapshot_stays_in_memory_only_when_it_fits_the_limit() {
 }
 
 #[test]
-fn two_received_snapshots_each_restore_their_own_data() {
+fn follower_restores_the_right_data_from_each_of_two_pending_snapshots() {
     let (mut follower, _) = member(0);
     for (meta, sent) in [transfer(3, &follower), transfer(6, &follower)] {
         follower.restore(&meta, || true).expect("the disk works");
@@ -83,7 +83,7 @@ fn two_received_snapshots_each_restore_their_own_data() {
 }
 
 #[test]
-fn decoded_snapshot_is_freed_when_an_entry_is_applied() {
+fn applier_frees_an_uninstalled_snapshot_when_it_applies_a_log_entry() {
     let (mut follower, _) = member(0);
     transfer(3, &follower);
     let entry = Entry { id: EntryId { index: Index(1), term: Term(1) }, payload: Payload::Noop };

@@ -37,9 +37,9 @@ const SYNC_BYTES_MIN: u64 = STEP_BYTES as u64;
 pub(crate) const SYNC_BYTES_MAX: u64 = 16 << 20;
 const SYNC_GROWTH_BYTES: u64 = SYNC_BYTES_MIN / 4;
 
-/// Background work must outpace client writes by this factor, or it is no longer throttled. Both
-/// are measured in bytes since the work began. On a fast enough disk, the old versions that the
-/// work keeps in memory then stay within a quarter of the data size.
+/// Background work is throttled only while it has processed this many times as many bytes as
+/// clients have written since it began. On a fast enough disk, the old key versions that the work
+/// keeps in memory then stay within a quarter of the data size.
 const LEAD_FACTOR: u64 = 4;
 
 /// Counts client requests and committed bytes, to throttle background work. Clones share the
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn applier_waits_only_while_an_urgent_snapshot_lags_behind_the_writes() {
+    fn applier_blocks_when_writes_outpace_a_high_priority_snapshot() {
         let demand = Demand::default();
         demand.wait_for_lead(u64::MAX);
         let urgency = Urgency::new(&demand);

@@ -91,7 +91,7 @@ pub struct Due {
 #[derive(Debug)]
 struct Lease {
     ttl_s: i64,
-    /// The remaining time in the log; 0 means the full TTL.
+    /// The remaining TTL in seconds according to the lease's last checkpoint. 0 means the full TTL.
     checkpoint_s: i64,
     /// When the lease expires. This and the fields below are valid only while this member leads.
     expires: Tick,

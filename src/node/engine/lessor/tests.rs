@@ -1,4 +1,4 @@
-//! The lessor of a leader, with ten ticks per second.
+//! Tests of lease expiry and checkpoints on a leader, with ten ticks per second.
 
 use super::*;
 
@@ -80,7 +80,7 @@ fn new_leader_extends_leases_by_an_election_timeout() {
 }
 
 #[test]
-fn refused_expiry_is_retried() {
+fn lease_expiry_is_proposed_again_after_raft_refuses_the_proposal() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 1, 0)), 0);
     for _ in 0..3 {
@@ -108,7 +108,7 @@ fn expiry_blocked_by_an_alarm_is_reported_and_retried() {
 }
 
 #[test]
-fn long_lease_is_checkpointed_and_keep_alive_clears_it() {
+fn keep_alive_resets_the_checkpointed_remaining_ttl_of_a_lease() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 1000, 0)), 0);
     let (at, due) = next(&mut lessor, 0);
@@ -143,7 +143,7 @@ fn frequently_renewed_lease_is_never_checkpointed() {
 }
 
 #[test]
-fn maximum_ttl_does_not_overflow() {
+fn lease_deadline_does_not_overflow_at_the_maximum_ttl() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 9_000_000_000, 0)), 1);
     assert!(matches!(lessor.renew(LeaseId(1), 2), Renewal::Done(_)));
@@ -154,7 +154,7 @@ fn maximum_ttl_does_not_overflow() {
 }
 
 #[test]
-fn mass_expiry_is_spread_over_ticks() {
+fn lessor_spreads_many_simultaneous_lease_expiries_over_several_ticks() {
     let mut lessor = leader();
     let many = 3 * i64::try_from(EXAMINED_MAX).unwrap();
     for id in 1..=many {
@@ -166,7 +166,7 @@ fn mass_expiry_is_spread_over_ticks() {
 }
 
 #[test]
-fn a_snapshot_replaces_all_leases() {
+fn installing_a_snapshot_replaces_all_leases_in_the_lessor() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 1, 0)), 0);
     lessor.applied(LeaseChange::Replaced(vec![lease(2, 1, 0)]), 0);

@@ -248,7 +248,10 @@ impl<D: Disk> Applier<D> {
         self.applied = meta.last;
         self.config = meta.config.clone();
         if let Some(unknown) = self.halted.take() {
-            info!(index = unknown.id.index.0, "apply resumed: a snapshot covers the unknown entry");
+            info!(
+                index = unknown.id.index.0,
+                "apply resumed: a snapshot replaced the entry that this version does not understand"
+            );
         }
         Ok(())
     }
@@ -260,7 +263,7 @@ impl<D: Disk> Applier<D> {
         reader: SnapshotReader<D>,
     ) -> Result<(Machine, RwLockWriteGuard<'_, Machine>), Error> {
         mark(Mark::StateFreedBeforeLoad);
-        info!("loading the snapshot in place of the old data; this member's clients wait");
+        info!("loading the snapshot in place of the old data; clients wait until it is loaded");
         let mut machine = self.lock();
         machine.free_store();
         match replay::load(reader, || true) {
@@ -399,7 +402,7 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
         }
         // The send fails only if the thread has exited, so the process is ending anyway.
         if self.jobs.send(job).is_err() {
-            warn!("dropping a job: the state machine has stopped");
+            warn!("cannot pass work to the state machine, because its thread has stopped");
         }
         None
     }
@@ -460,8 +463,8 @@ pub struct Channels {
     pub snapshotter: Sender<snapshotter::Job>,
     /// The channel for events to the driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
-    /// The [`reply_batcher`](crate::node::client::reply_batcher). Holds at most as many
-    /// replies as there are proposals.
+    /// The queue to the [`reply_batcher`](crate::node::client::reply_batcher). It needs no bound,
+    /// because it holds at most one reply for each pending proposal.
     pub replies: UnboundedSender<ReplyBatch>,
     /// Throttles the thread while an urgent snapshot is written.
     pub demand: Demand,

@@ -126,7 +126,7 @@ fn index(answer: &mut Answer) -> u64 {
 }
 
 #[test]
-fn single_put_is_applied_inline() {
+fn single_put_is_applied_directly_on_the_event_loop() {
     let mut fixture = Fixture::new();
     let (at_once, mut answer) = fixture.submit(&put("a"));
     assert!(at_once);
@@ -134,7 +134,7 @@ fn single_put_is_applied_inline() {
 }
 
 #[test]
-fn inline_work_never_overtakes_the_worker() {
+fn event_loop_applies_no_entry_itself_while_the_applier_thread_has_jobs() {
     let mut fixture = Fixture::new();
     let (at_once, mut first) = fixture.submit(&delete_all());
     assert!(!at_once, "a range can take long");
@@ -149,7 +149,7 @@ fn inline_work_never_overtakes_the_worker() {
 }
 
 #[test]
-fn slow_commands_go_to_the_worker() {
+fn slow_commands_are_applied_on_the_applier_thread_instead_of_inline() {
     let mut fixture = Fixture::new();
     let compact = Command::Compact(CompactionRequest { revision: 1 });
     assert!(!fixture.submit(&compact).0);
@@ -169,7 +169,7 @@ fn slow_commands_go_to_the_worker() {
 }
 
 #[test]
-fn event_loop_never_blocks_on_readers_or_the_worker() {
+fn event_loop_never_waits_for_store_readers_or_the_applier_thread() {
     let mut fixture = Fixture::new();
     let machine = Arc::clone(&fixture.machine);
     let reader = machine.read().expect("nobody panicked");
@@ -205,7 +205,7 @@ fn outcome(answer: &mut Answer) -> Result<u64, RequestError> {
 }
 
 #[test]
-fn unknown_command_halts_apply_before_its_entry() {
+fn applier_halts_before_an_entry_with_an_unknown_command() {
     let mut fixture = Fixture::new();
     let (mut batch, mut before) = fixture.entry(&put("a").encode());
     let (poison, mut at) = fixture.entry(&unknown());
@@ -262,7 +262,7 @@ fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [Snaps
 }
 
 #[test]
-fn snapshot_is_restored_even_if_superseded_on_disk() {
+fn applier_restores_a_snapshot_even_if_a_newer_one_is_already_on_disk() {
     let (mut applier, metas) = with_received([5, 9]);
     applier.halted = Some(UnknownCommand {
         id: EntryId { index: Index(1), term: Term(1) },
@@ -283,7 +283,7 @@ fn shutdown_does_not_wait_for_a_snapshot() {
 }
 
 #[test]
-fn idle_compaction_pauses_between_steps_and_reports_once() {
+fn idle_applier_pauses_between_compaction_steps() {
     let mut fixture = Fixture::new();
     let puts = 3 * COMPACT_CHANGES;
     for _ in 0..puts {
@@ -345,7 +345,7 @@ fn lessor_learns_of_revocations_blocked_by_an_alarm() {
 }
 
 #[test]
-fn write_lock_is_released_between_large_values() {
+fn applier_releases_the_store_lock_between_writes_of_large_values() {
     let mut fixture = Fixture::new();
     let value = vec![b'v'; SLICE_BYTES / 2].into();
     let put = Command::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }).encode();

@@ -45,7 +45,8 @@ pub enum Job<D: Disk> {
     /// Wakes the thread to write the durability marker. The driver sends this after its inline
     /// writes have stopped, because the thread does not see those writes.
     LogIdle,
-    /// Free space is short: delete files that are kept for reuse, and try the held batches again.
+    /// Disk space is short: delete the files that are kept for reuse, and retry the log writes that
+    /// wait for space.
     DiskSpaceShort,
     /// Ends the log writer's thread. A closed channel cannot signal this, because that thread and
     /// the preallocation thread keep each other's channels open.
@@ -103,7 +104,7 @@ pub struct Persister<D: Disk> {
 /// The state of segment preallocation.
 #[derive(Default)]
 struct Preallocation {
-    /// There was no space for the next segment or the reserve, and one of them is still missing.
+    /// Whether the log still lacks its next segment or its space reserve because the disk was full.
     lacks_segment: bool,
     /// Whether the last attempt to preallocate a segment has just failed.
     failed: bool,
@@ -275,7 +276,8 @@ impl<D: Disk> Persister<D> {
         Ok(())
     }
 
-    /// Makes everything since the last call durable. Returns the last batch, to be reported.
+    /// Makes all log writes since the previous sync durable. Returns the sequence number of the
+    /// last batch, which the caller must report to the driver.
     pub fn sync(&mut self) -> Result<Option<PersistSeq>, storage::Error> {
         self.group.jobs = 0;
         self.group.bytes = 0;
@@ -371,7 +373,7 @@ impl<D: Disk> WalHandle<D> {
     fn send(&self, job: Job<D>) {
         // The send fails only if the thread has exited, so the process is ending anyway.
         if self.jobs.send(job).is_err() {
-            warn!("dropping a job: the log writer has stopped");
+            warn!("cannot pass work to the log writer, because its thread has stopped");
         }
     }
 

@@ -80,7 +80,7 @@ impl Fixture {
 }
 
 #[test]
-fn inline_write_is_durable_when_reported() {
+fn log_write_on_the_event_loop_survives_a_power_cut_once_acknowledged() {
     let mut fixture = Fixture::new();
     assert!(fixture.write() && fixture.write());
     let Fixture { disk, .. } = fixture;
@@ -89,7 +89,7 @@ fn inline_write_is_durable_when_reported() {
 }
 
 #[test]
-fn inline_work_never_overtakes_the_worker() {
+fn event_loop_writes_no_batch_itself_while_the_log_writer_thread_has_jobs() {
     let mut fixture = Fixture::new();
     let first = fixture.batch();
     assert!(fixture.wal_handle.submit(first, false).is_none());
@@ -99,7 +99,7 @@ fn inline_work_never_overtakes_the_worker() {
 }
 
 #[test]
-fn slow_disk_disables_inline_writes() {
+fn event_loop_stops_writing_the_log_itself_when_the_disk_is_slow() {
     let mut fixture = Fixture::new();
     assert!(fixture.write());
     fixture.persister.lock().expect("nobody panicked").last_sync = 2 * QUICK;
@@ -108,7 +108,7 @@ fn slow_disk_disables_inline_writes() {
 }
 
 #[test]
-fn large_batches_and_segment_switches_go_to_the_worker() {
+fn event_loop_leaves_large_batches_and_new_segments_to_the_log_writer_thread() {
     let mut fixture = Fixture::new();
     let written = (0..64).take_while(|_| fixture.write()).count();
     assert!((2..63).contains(&written), "a segment is full after {written} batches");
@@ -141,7 +141,7 @@ fn group_commit_is_bounded_in_bytes() {
 }
 
 #[test]
-fn worker_reports_a_failed_inline_write() {
+fn log_writer_thread_returns_the_error_when_a_write_on_the_event_loop_fails() {
     let mut fixture = Fixture::new();
     assert!(fixture.write());
     fixture.disk.fault_at(fixture.disk.operations(), Fault::Fail(std::io::ErrorKind::Other));
@@ -154,7 +154,7 @@ fn worker_reports_a_failed_inline_write() {
 }
 
 #[test]
-fn idle_log_gets_a_durability_marker() {
+fn log_writer_is_asked_to_mark_the_log_durable_after_a_tick_without_writes() {
     let mut fixture = Fixture::new();
     assert!(fixture.write());
     fixture.wal_handle.tick();
@@ -169,7 +169,7 @@ fn idle_log_gets_a_durability_marker() {
 }
 
 #[test]
-fn batches_wait_in_order_while_the_disk_is_full() {
+fn log_writes_stay_queued_in_order_while_the_disk_is_full() {
     let mut fixture = Fixture::new();
     let disk_space = DiskSpace::default();
     {
@@ -209,7 +209,7 @@ fn batches_wait_in_order_while_the_disk_is_full() {
 }
 
 #[test]
-fn local_snapshot_superseded_by_a_received_one_is_not_an_error() {
+fn log_writer_keeps_running_when_a_received_snapshot_supersedes_a_local_one() {
     let mut fixture = Fixture::new();
     for _ in 0..4 {
         let next = fixture.batch();
