@@ -113,7 +113,7 @@ impl Disk {
         self.hard_state = batch.hard_state;
     }
 
-    /// Whether this expected disk content matches the state that the member `restored` at startup.
+    /// Whether this expected disk content matches the state that the member loaded at startup.
     fn explains(&self, restored: &Restored) -> bool {
         let found = restored.hard_state;
         let last = restored.entries.last().map_or(restored.base.last, |entry| entry.id);

@@ -48,8 +48,8 @@ impl Configurations {
         self.written.get(&id)
     }
 
-    /// Records that `next` is written at `id`. Checks that `next` may follow the previous
-    /// configuration `before`, and that the commit index `committed` covers `before`.
+    /// Records the new configuration `next` in log entry `id`. Checks that it is a valid successor
+    /// of the previous configuration, and that the previous configuration is committed.
     pub fn write(
         &mut self,
         id: EntryId,

@@ -96,7 +96,7 @@ pub fn non_member_changes_no_state() -> Result<(), Failed> {
 }
 
 /// The cluster forms even if a hostile host impersonates members before they first connect.
-pub fn impostor_cannot_partition_members() -> Result<(), Failed> {
+pub fn cluster_forms_although_a_host_impersonates_its_members() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = fresh(seed);
         Host::new(Rng::new(seed, 80)).harass(&mut simulator)?;

@@ -102,7 +102,8 @@ impl Network {
         self.connections[by * self.members + to].refused > 0
     }
 
-    /// Whether the connection with `peer` appears up to `at`, which may not have noticed a break.
+    /// Whether member `at` considers its connection with `peer` open. It might not have noticed a
+    /// break yet.
     fn seems_open(&self, at: usize, peer: usize, dialled: Dialled) -> bool {
         match dialled {
             Dialled::Here => !self.refuses(at, peer),
@@ -283,7 +284,8 @@ impl Simulator {
             let connection = self.network.connection(peer, at);
             connection.refused = connection.refused.saturating_sub(1);
             let is_up = connection.refused == 0;
-            // The new connection from `peer` shows `at` that the previous connection broke.
+            // If member `at` had not noticed that its old connection from `peer` broke, it notices
+            // now that a new connection arrives.
             if is_up && std::mem::take(&mut connection.unnoticed) {
                 self.notify_loss(at, peer);
             }

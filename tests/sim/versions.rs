@@ -1,5 +1,5 @@
-//! Clusters with members of two releases. The later release writes commands that the current one
-//! does not understand.
+//! Tests clusters with members of two releases. The later release writes commands that the current
+//! one does not understand.
 //!
 //! The current code plays both releases. A later command is a current command with an unknown
 //! format version. For a member of the later release, the simulator restores the known version

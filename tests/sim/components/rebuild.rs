@@ -15,7 +15,8 @@ use super::pair::{Pair, blank, id, settings};
 /// The id of the directory that replaces the lost directory.
 const SECOND: DirectoryId = DirectoryId(2);
 
-/// Replays one log while callers send requests to the member at random times.
+/// Replays a log with old requests on a rebuilt member, while callers send it new requests at
+/// random times.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut second = settings(2, seed);

@@ -42,7 +42,8 @@ fn places(key: u8, end: Option<u8>) -> Places {
     }
 }
 
-/// A range by its first letter and its end letter; an end beyond the last letter means unbounded.
+/// A key range, given by its start letter and its end letter. An end beyond the last letter means
+/// that the range is unbounded.
 #[derive(Clone, Copy, Debug)]
 struct Range(u8, Option<u8>);
 

@@ -133,8 +133,8 @@ impl Simulator {
     fn check_lost_writes(&mut self, at: usize, acknowledged: &str, replayed: &Replayed<SimDisk>) {
         let member = &self.members[at];
         let unnoticeable = member.damage.is_some_and(|damage| {
-            // Determine how many group commits preceded the disk fault. If none has followed the
-            // fault (for example, it hit during the start), that is the current count.
+            // Count the group commits before the disk fault. If there was no group commit after the
+            // fault (for example, after a fault during startup), use the member's current count.
             let since =
                 damage.operation.is_some_and(|operation| member.disk.operations() > operation);
             let then = damage.groups_then.or(since.then_some(member.groups));

@@ -104,7 +104,8 @@ fn for_engine(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>,
 
 enum Polled {
     Waits(Event<CallId>),
-    /// The operation has finished. Holds its result, and the revision to record if it was refused.
+    /// The operation has finished. Holds its result and, for a refused operation, the store
+    /// revision to record in the history.
     Done(Result<Answer, Error>, Option<i64>),
 }
 
@@ -179,8 +180,8 @@ impl Simulator {
 
     /// Resumes an operation whose read index has been applied.
     pub fn call_may_read(&mut self, at: usize, call_id: CallId) {
-        // Forget the first attempt's revision: a retried write is checked against the current
-        // state.
+        // If this operation is a retried write, forget the store revision of its first attempt. The
+        // retry is checked against the current state.
         self.process(at)
             .service
             .calls

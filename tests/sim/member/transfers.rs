@@ -36,7 +36,7 @@ pub struct Transfer {
 enum Piece {
     /// More pieces follow.
     More,
-    /// The snapshot transfer makes no progress, because a member is paused or unreachable.
+    /// The snapshot transfer is stalled, because a member is paused or unreachable.
     Stalled,
     /// The receiver has the whole snapshot.
     Whole,

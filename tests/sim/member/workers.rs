@@ -39,9 +39,9 @@ impl LogWriter {
         lock(&self.persister)
     }
 
-    /// Submits a batch, as the driver does. The batch may be written inline only if `may_wait` is
-    /// set. `last_sync` is the duration of the previous sync. Returns the batch's sequence number
-    /// if the batch is already durable.
+    /// Submits a batch to the log writer, as the driver does. The batch may be written inline only
+    /// if `may_wait` is set. `last_sync` is the duration of the previous sync. Returns the batch's
+    /// sequence number if the batch is already durable.
     pub fn submit(
         &mut self,
         batch: Persist,

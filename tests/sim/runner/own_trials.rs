@@ -135,7 +135,7 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::SenderUnchecked, hostile::non_member_changes_no_state),
     (Mutant::DirectoryUnchecked, hostile::non_member_changes_no_state),
     (Mutant::DirectoryIdRevealed, hostile::non_member_changes_no_state),
-    (Mutant::FirstClaimBelieved, hostile::impostor_cannot_partition_members),
+    (Mutant::FirstClaimBelieved, hostile::cluster_forms_although_a_host_impersonates_its_members),
     (Mutant::TermUnbounded, hostile::one_forged_message_does_no_lasting_harm),
     (Mutant::IndexUnbounded, hostile::forged_snapshot_cannot_exhaust_indexes),
     (Mutant::SuccessorUnnamed, hostile::forged_leader_transfer_has_no_effect),

@@ -40,7 +40,8 @@ pub fn shrink(run: &Run, tries_max: u32) -> Option<Shrunk> {
 }
 
 impl Shrinker {
-    /// Keeps `cut` if the run still violates the same invariant.
+    /// Tries the run with the restrictions in `cut`, and keeps them if the shortened run still
+    /// violates the same invariant.
     fn try_cut(&mut self, cut: Cut) -> bool {
         if self.tries >= self.tries_max || cut == self.best.cut {
             return false;

@@ -150,7 +150,7 @@ counts! {
     rebuilt_seeds,
     /// Messages rejected because the sender's data directory had been replaced.
     old_directories,
-    /// Losses of a log's last write group, which the log cannot detect.
+    /// How often a log lost its last group commit. A log cannot detect such a loss.
     tails_lost,
     /// Batches that a driver wrote inline.
     written_at_once,

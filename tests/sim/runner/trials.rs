@@ -54,8 +54,8 @@ fn long_trials() -> Vec<Trial> {
         ),
         Trial::test("non_member_changes_no_state", hostile::non_member_changes_no_state),
         Trial::test(
-            "impostor_cannot_partition_members",
-            hostile::impostor_cannot_partition_members,
+            "cluster_forms_although_a_host_impersonates_its_members",
+            hostile::cluster_forms_although_a_host_impersonates_its_members,
         ),
         Trial::test(
             "forged_snapshot_cannot_exhaust_indexes",
@@ -70,8 +70,8 @@ fn long_trials() -> Vec<Trial> {
             hostile::forged_leader_transfer_has_no_effect,
         ),
         Trial::test(
-            "repeated_calls_never_give_a_lock_two_owners",
-            locks::repeated_calls_never_give_a_lock_two_owners,
+            "lock_never_has_two_owners_when_clients_retry_their_calls",
+            locks::lock_never_has_two_owners_when_clients_retry_their_calls,
         ),
         Trial::test(
             "unknown_command_halts_apply_on_outdated_members",

@@ -313,8 +313,8 @@ impl Simulator {
                         && current.removed.contains(id)
                 }
                 Change::Publish { id, .. } => {
-                    // A promoted replica may have no attributes: promotion removes the replica
-                    // marker, which is the only attribute of a replica that never published any.
+                    // Accept a promoted replica that has no attributes. Promotion removes the
+                    // replica marker, which might have been its only attribute.
                     current.attributes.contains_key(id)
                         || current.removed.contains(id)
                         || (changes.len() > 1 && current.is_voter(*id))
@@ -335,8 +335,8 @@ impl Simulator {
         }
     }
 
-    /// Checks that a refused change added no member. Only machines that exactly one request tried
-    /// to add can be checked, which is the usual case.
+    /// Checks that a refused membership change added no member. A machine is skipped if several
+    /// requests tried to add it, which is rare.
     fn had_no_effect(&self, refused: &Asked) {
         let current = self.checker.configurations.current();
         for change in &refused.changes {

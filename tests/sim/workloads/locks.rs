@@ -234,7 +234,7 @@ impl Contest {
     }
 }
 
-pub fn repeated_calls_never_give_a_lock_two_owners() -> Result<(), Failed> {
+pub fn lock_never_has_two_owners_when_clients_retry_their_calls() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut contest = Contest::new(seed);
         contest.run().map_err(|violation| format!("seed {seed}: {violation}"))?;

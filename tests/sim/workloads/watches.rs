@@ -223,7 +223,8 @@ impl Simulator {
             if let Some(response) = session.stream.next().now_or_never() {
                 let response = match response {
                     Ok(response) => response,
-                    // The rest of a revision was compacted, so resume the watches in a new session.
+                    // A compaction removed the remaining events of a partly delivered revision.
+                    // Resume the watches in a new session.
                     Err(Error::HistoryLost) => return self.close_session(watcher),
                     Err(other) => panic!("the watch stream failed unexpectedly: {other:?}"),
                 };
@@ -465,7 +466,8 @@ impl Session {
             }
             WatchResponse::Rejected { reason, .. } => panic!("a watch is rejected: {reason}"),
             WatchResponse::Denied { id, revision, .. } => {
-                // A denial without an id belongs to the oldest unanswered create request.
+                // If a "permission denied" response has no watch id, it answers the oldest pending
+                // request to create a watch.
                 let first_open = || self.watches.iter().find(|(_, watch)| watch.is_open());
                 let id = id
                     .or_else(|| first_open().map(|(id, _)| *id))
