@@ -34,7 +34,7 @@ pub enum Error {
     /// A transaction has too many operations, or is nested too deeply.
     #[error("too many operations in txn request")]
     TooManyOps,
-    /// A transaction might change a key twice.
+    /// A transaction contains conflicting writes to the same key.
     #[error("duplicate key given in txn request")]
     DuplicateKey,
     /// An alarm reports that there is no space for more data.

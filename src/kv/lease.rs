@@ -82,8 +82,8 @@ impl LeaseChange {
         }
     }
 
-    /// The lease change to report instead of `self` if an active alarm blocked the command. Only a
-    /// blocked revocation is reported.
+    /// Converts this lease change for the case that an alarm blocked its command. A revocation
+    /// becomes `NotRevoked`. Any other change becomes `None`, and is not reported.
     pub fn forbidden(self) -> Option<Self> {
         match self {
             Self::Revoked(id) => Some(Self::NotRevoked(id)),
@@ -105,7 +105,7 @@ pub(super) fn grant(store: &mut Store, request: &LeaseGrantRequest) -> Result<()
     }
 }
 
-/// Revokes a lease in `term`, and deletes its keys.
+/// Revokes a lease and deletes its keys. `term` is the Raft term of the command's log entry.
 pub(super) fn revoke(
     store: &mut Store,
     request: &LeaseRevokeRequest,
@@ -122,7 +122,8 @@ pub(super) fn revoke(
     Ok(())
 }
 
-/// Records the remaining time of leases in `term`. Ignores leases that do not exist any more.
+/// Records the remaining time of leases, and ignores leases that no longer exist. `term` is the
+/// Raft term of the command's log entry.
 pub(super) fn checkpoint(
     store: &mut Store,
     request: &LeaseCheckpointRequest,

@@ -150,8 +150,9 @@ fn check_lease(store: &Store, request: &PutRequest) -> Result<(), Error> {
     if id == LeaseId::NONE || store.leases.exists(id) { Ok(()) } else { Err(Error::LeaseNotFound) }
 }
 
-/// Executes the operations of `plan`. If `notes` is given, records the reads and deleted keys there
-/// and returns the outline of the response. The resulting state is the same either way.
+/// Executes the operations of `plan`. If `notes` is given, records in it which keys the response
+/// needs, and returns the response without those keys. The store changes in the same way with or
+/// without `notes`.
 fn execute(
     plan: &Plan<'_>,
     write: &mut Write<'_>,

@@ -52,8 +52,8 @@ pub enum SortTarget {
     Value,
 }
 
-/// Reads keys. There is no `serializable` here: the store always returns what it has applied, and
-/// the caller decides whether to wait first.
+/// A request to read keys. It lacks etcd's `serializable` flag, because the store always returns
+/// its applied state. For a linearizable read, the caller waits for the read index first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RangeRequest {
     /// The first key.
@@ -158,7 +158,7 @@ pub enum CompareResult {
     NotEqual,
 }
 
-/// The field that is compared, and the given value.
+/// The field of a key that a transaction compares, with the value to compare it against.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CompareTarget {
     /// Compares the key's version, which is 0 for a missing key.

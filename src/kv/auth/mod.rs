@@ -167,7 +167,8 @@ impl Auth {
         })
     }
 
-    /// The permissions of all roles of user `name`. None if the user has the role `root`.
+    /// The combined permissions of all roles of user `name`. `None` means unrestricted access,
+    /// because the user has the role `root`.
     pub(crate) fn permissions_of(&self, name: &str) -> Option<Vec<Permission>> {
         let Some(user) = self.users.get(name) else { return Some(Vec::new()) };
         (!user.roles.contains(ROOT)).then(|| self.roles_of(user).flat_map(permissions).collect())

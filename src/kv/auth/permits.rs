@@ -28,7 +28,7 @@ pub enum Access<'a> {
     LeasesKeys(&'a [LeaseId]),
     /// Keeps a lease alive. Needs write permission on its keys, since they stay alive too.
     LeaseRenewal(LeaseId),
-    /// Requires an identity, but no permission.
+    /// An operation that any authenticated user may perform.
     Anything,
     /// Needs an administrator.
     Administration,

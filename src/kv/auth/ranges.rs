@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::kv::store::key::Key;
 
-/// Ranges in order, which neither touch nor overlap.
+/// Sorted key ranges that neither touch nor overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges(Vec<Range>);
 
@@ -58,13 +58,13 @@ impl Ranges {
 pub(super) struct Union<I>(pub(super) I);
 
 impl<'a, I: Iterator<Item = &'a Ranges> + Clone> Union<I> {
-    /// A range that contains `key`, of any role.
+    /// Finds a permitted range that contains `key`, searching all the roles.
     fn around(&self, key: &[u8]) -> Option<&'a Range> {
         self.0.clone().find_map(|ranges| ranges.around(key))
     }
 
-    /// Whether the ranges cover every key from `start` on without a gap, until a range ends at a
-    /// key that satisfies `is_enough` or has no end.
+    /// Follows adjoining key ranges upwards from `start`. Returns true on reaching an unbounded
+    /// range, or a range end for which `is_enough` returns true. Returns false at a gap.
     fn reaches(&self, start: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> bool {
         let mut found = self.around(start);
         while let Some(range) = found {
@@ -117,7 +117,7 @@ mod tests {
         /// Earlier releases merge the ranges of all roles. Checking the roles separately must give
         /// the same result, because all members must agree on a permission.
         #[test]
-        fn union_of_roles_covers_the_same_keys_as_their_merged_ranges(
+        fn checking_roles_separately_permits_the_same_keys_as_merging_their_ranges(
             roles in vec(vec((key(), key()), 0..4), 0..4),
             requests in vec((key(), key()), 32),
         ) {

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn auth_read_returns_the_matching_response_type() {
+    fn each_user_or_role_query_returns_its_own_response_type() {
         let mut machine = Machine::new();
         let name = |name: &str| name.to_owned();
         let permission =

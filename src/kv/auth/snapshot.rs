@@ -21,7 +21,7 @@ pub struct UserRecord {
     pub roles: Vec<String>,
 }
 
-/// The tables, in the order in which they are written.
+/// The snapshot tables that hold the auth state, in the order in which they are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum AuthTable {
     /// A single row: whether authentication is on, the auth revision and the token secret.
@@ -75,7 +75,8 @@ impl Auth {
         self.roles.iter().map(|(name, role)| (name.clone(), permissions(role)))
     }
 
-    /// Encodes each row into a buffer and passes it to `row`, which must clear the buffer.
+    /// Encodes the auth settings, roles and users for a snapshot, one row at a time. The callback
+    /// `row` receives each row in a buffer, and must clear that buffer.
     pub(in super::super) fn write(&self, mut row: impl FnMut(AuthTable, &mut Vec<u8>)) {
         let mut out = Vec::new();
         if self.revision > FIRST_REVISION {

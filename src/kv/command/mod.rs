@@ -208,7 +208,7 @@ fn txn_kind(request: &TxnRequest) -> u8 {
     if txn_ops(request) <= TXN_OPS_MAX { 3 } else { 13 }
 }
 
-/// The lowest operation limit under which `request` is valid.
+/// The smallest limit on operations per transaction that would still allow `request`.
 fn txn_ops(request: &TxnRequest) -> usize {
     let inner = request.success.iter().chain(&request.failure).map(|op| match op {
         RequestOp::Txn(inner) => txn_ops(inner),

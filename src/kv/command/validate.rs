@@ -142,8 +142,8 @@ fn check_keys(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
 
 fn check_inner<'a>(writes: &mut Writes<'a>, inner: &'a TxnRequest) -> Result<(), Error> {
     let branches = [check_keys(&inner.success)?, check_keys(&inner.failure)?];
-    // Each branch is compared with the operations before it, but not with the other branch: only
-    // one of them is executed.
+    // Check each branch of the nested transaction for conflicts with the earlier writes. The two
+    // branches cannot conflict with each other, because only one of them is executed.
     for branch in &branches {
         if intersect(&writes.puts, &branch.puts) || writes.deletes.cover_any(&branch.puts) {
             return Err(Error::DuplicateKey);

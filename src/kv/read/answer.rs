@@ -18,8 +18,8 @@ use super::found::Found;
 use super::outline::{Notes, Outline};
 use super::range::RangeScan;
 
-/// The maximum number of keys that are read while the command is applied. An answer with more keys
-/// is completed later, in steps.
+/// The maximum number of response keys that are read while a command is applied. A response with
+/// more keys is completed later, in steps.
 pub(crate) const AT_ONCE_KEYS: usize = 128;
 
 /// The answer to an applied command.
@@ -32,7 +32,8 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Builds the answer from `outline` and `notes`. Reads up to `keys_max` keys now.
+    /// Builds a command's response from the data recorded while it was applied. Reads up to
+    /// `keys_max` keys now, and returns `Pending` if more remain.
     pub(crate) fn begin(outline: Outline, notes: Notes, store: &Store, keys_max: usize) -> Self {
         let mut ranges = Ranges::unpinned(notes.scans);
         if !ranges.step(store, keys_max) {
@@ -61,7 +62,7 @@ impl Answer {
 #[error("the response was lost when a snapshot replaced the store")]
 pub struct AnswerLost;
 
-/// An answer whose keys are not all read yet.
+/// A response to an applied command whose keys still have to be read from the store, in steps.
 #[derive(Debug)]
 pub struct AnswerScan {
     outline: Outline,
@@ -82,7 +83,7 @@ impl AnswerScan {
         self.ranges.held_bytes()
     }
 
-    /// Begins to measure the size that the answer will have.
+    /// Begins to estimate the memory that the complete response will need.
     pub fn estimate(&self) -> Estimate {
         self.ranges.estimate()
     }
@@ -124,7 +125,8 @@ impl Estimate {
         }
     }
 
-    /// Begins to measure the answer to `command`. None if it reads no range, or would be rejected.
+    /// Begins to estimate the memory of the response to `command`. Returns `None` if the command
+    /// reads no key range, or would be rejected.
     pub fn new(command: &Command, store: &Store) -> Option<Self> {
         let mut notes = Notes::default();
         match command {
@@ -168,7 +170,7 @@ impl Estimate {
 }
 
 impl RangeScan {
-    /// Begins to measure the size that the result will have.
+    /// Begins to estimate the memory that the result of this range scan will need.
     pub fn estimate(&self) -> Estimate {
         Estimate::of(self.pin.clone(), std::slice::from_ref(self))
     }
@@ -266,7 +268,7 @@ impl Ranges {
         self.scans.iter().any(RangeScan::is_long_to_sort)
     }
 
-    /// The finished scans, in order. Releases the pin.
+    /// Returns the finished scans in order, and stops protecting their history from compaction.
     pub(crate) fn finish(self) -> impl Iterator<Item = RangeScan> {
         assert!(self.done == self.scans.len(), "`finish` was called before the last step");
         self.scans.into_iter()
@@ -278,6 +280,6 @@ fn respond(outline: Outline, ranges: Ranges) -> Response<Found> {
         ResponseOp::Put(put) => Response::Put(put),
         ResponseOp::DeleteRange(deletion) => Response::DeleteRange(deletion),
         ResponseOp::Txn(txn) => Response::Txn(txn),
-        ResponseOp::Range(_) => unreachable!("a range is never a top-level command"),
+        ResponseOp::Range(_) => unreachable!("a range read is applied only inside a transaction"),
     }
 }

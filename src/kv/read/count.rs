@@ -28,8 +28,9 @@ impl Count {
         Self { total: found, sign: 1, begin: rest.0.map(Key::new), end: rest.1.map(Key::new) }
     }
 
-    /// Starts from the `count` of a previous page that began at `earlier`, and subtracts the keys
-    /// from `earlier` up to `key`.
+    /// Begins to count a page's remaining keys from the previous page's result. That page started
+    /// at the key `earlier` and reported `count` keys. The keys from `earlier` up to `key` are
+    /// subtracted.
     pub(super) fn difference(count: i64, earlier: Key, key: &[u8]) -> Self {
         let (begin, end) = (Bound::Included(earlier), Bound::Excluded(Key::new(key)));
         Self { total: count, sign: -1, begin, end }

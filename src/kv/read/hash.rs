@@ -53,7 +53,7 @@ impl Hasher {
         self.0.update(version.value());
     }
 
-    /// Adds a chunk of a section of a snapshot.
+    /// Adds a chunk of a snapshot's metadata (such as leases or users) to the hash.
     pub(crate) fn add_section(&mut self, chunk: &[u8]) {
         self.0.update(chunk);
     }
@@ -64,8 +64,8 @@ impl Hasher {
     }
 }
 
-/// A step ends after hashing this many bytes (about a millisecond), regardless of the number of
-/// keys.
+/// One step of a hash scan ends after this many bytes (about a millisecond), regardless of the
+/// number of keys.
 const STEP_BYTES: usize = 4 << 20;
 
 /// The fixed cost that each version counts toward `STEP_BYTES`. It matters because most versions

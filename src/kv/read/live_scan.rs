@@ -28,7 +28,7 @@ const GATHERED_MIN: usize = 1 << 20;
 /// that the time stays linear in the number of keys.
 const PASSES_MAX: usize = 8;
 
-/// The byte limit of one step, whatever the number of keys. It bounds how much the caller copies.
+/// The maximum bytes that one step of the scan passes to the caller, whatever the number of keys.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// Reads the existing keys of one revision in steps, ordered by their last change.
@@ -48,9 +48,11 @@ type Located = (Revision, u32);
 
 #[derive(Debug)]
 enum Stage {
-    /// Collects changes in a pass over the index.
+    /// The scan passes over the key index and collects the oldest changes that it has not visited
+    /// yet.
     Gather {
-        /// Changes up to this one were visited in earlier passes.
+        /// The newest change that earlier passes over the key index have visited. This pass
+        /// collects only later changes.
         above: Option<Revision>,
         /// The key at which this pass over the key index continues.
         next: Option<Key>,
@@ -80,7 +82,8 @@ impl Stage {
     }
 }
 
-/// The version of `record` that a scan of revision `main` visits.
+/// The version of a key that a scan at revision `main` returns, if any. `record` holds all versions
+/// of that key.
 fn visible(record: &KeyVersions, main: i64, has_deletions: bool) -> Option<&Version> {
     let deletion = || record.retained(main, main).next().filter(|_| has_deletions);
     record.live_at(Revision::end_of(main)).or_else(deletion)
@@ -101,8 +104,8 @@ impl LiveScan {
         Self { revision, pin, gathered_max, has_deletions: false, order, stage }
     }
 
-    /// Like [`new`](Self::new), but also visits the keys that the last revision deleted (as version
-    /// 0), because a watch may resume at that revision.
+    /// Like [`new`](Self::new), but also visits the keys that the latest revision deleted, because
+    /// a watch may resume at that revision. Deleted keys are reported with version 0.
     pub(crate) fn with_last_deletions(store: &Store) -> Self {
         Self { has_deletions: store.placeholder(store.revision).is_none(), ..Self::new(store) }
     }
@@ -116,8 +119,8 @@ impl LiveScan {
         Self { revision, pin: store.pins.pin(revision), has_deletions, ..Self::new(store) }
     }
 
-    /// The changes of revision `main`, which is later than the scan's revision, in order. A
-    /// deletion has version 0.
+    /// Returns the changes made at revision `main`, in order. `main` must be later than the
+    /// revision that this scan reads. A deletion has version 0.
     pub(crate) fn changes<'a>(
         &self,
         store: &'a Store,
@@ -132,7 +135,7 @@ impl LiveScan {
         self.revision
     }
 
-    /// Starts again, at the same revision.
+    /// Restarts the scan from its first key, at the same revision.
     pub fn rewind(&mut self) {
         self.stage = match self.stage {
             Stage::Repeat { .. } | Stage::Done => Stage::Repeat { next: 0 },

@@ -1,4 +1,5 @@
-//! Reads of the store. A read of unknown length runs as a scan in steps, at a pinned revision.
+//! Reads of the store. A potentially long read runs as a scan in short steps, and protects the
+//! revision that it reads from compaction.
 
 pub(crate) mod answer;
 mod count;

@@ -31,8 +31,8 @@ pub(crate) enum Outline {
 }
 
 impl Outline {
-    /// Completes the response with the keys that `scans` found. Consumes one scan for each read and
-    /// each deletion that returns its keys.
+    /// Completes the response with the keys that `scans` found. Each range read consumes one scan,
+    /// and so does each deletion that returns the deleted keys.
     pub(crate) fn fill(self, scans: &mut impl Iterator<Item = RangeScan>) -> ResponseOp<Found> {
         let mut next = || scans.next().expect("every range of the outline has a scan").collect();
         match self {

@@ -46,7 +46,7 @@ pub struct RangeScan {
 }
 
 impl RangeScan {
-    /// Begins to read, and pins the revision.
+    /// Begins a range scan, and protects the revision that it reads from compaction.
     pub fn new(request: RangeRequest, store: &Store) -> Result<Self, Error> {
         let mut scan = Self::unpinned(request, store)?;
         scan.pin = Some(store.pins.pin(scan.floor()));
@@ -87,8 +87,8 @@ impl RangeScan {
         }
     }
 
-    /// Ends the scan one key after the limit, so `count` only includes the keys up to there. Only
-    /// for requests without a sort order and filters.
+    /// Makes the scan stop one key after the request's limit, so the response's `count` omits the
+    /// rest of the range. The request must be in key order and have no revision filters.
     #[must_use]
     pub fn ending_at_limit(mut self) -> Self {
         assert!(
@@ -108,8 +108,8 @@ impl RangeScan {
         Self { request, pin: None, next, kept, counting: None, ends_at_limit: true, ..*self }
     }
 
-    /// The revision to pin for this scan. For a read inside a write transaction, it is the revision
-    /// before the transaction.
+    /// The revision that this scan must protect from compaction. For a read inside a write
+    /// transaction, it is the revision before the transaction.
     pub(crate) fn floor(&self) -> i64 {
         self.as_of.floor()
     }
@@ -270,8 +270,8 @@ impl RangeScan {
 #[derive(Debug, Default)]
 struct Kept {
     found: Vec<Version>,
-    /// The keys found in earlier steps, in separate lists, so that no step has to reallocate one
-    /// huge list.
+    /// The keys found in earlier steps of the scan. They are kept in separate lists, so that no
+    /// step has to reallocate one huge list.
     earlier: Vec<Vec<Version>>,
     /// The number of keys.
     len: usize,

@@ -48,7 +48,7 @@ impl TxnScan {
         self.ranges.held_bytes()
     }
 
-    /// Begins to measure the size that the result will have.
+    /// Begins to estimate the memory that the transaction's response will need.
     pub fn estimate(&self) -> Estimate {
         self.ranges.estimate()
     }

@@ -23,7 +23,8 @@ const REVISIONS_PER_MS: i64 = 100;
 const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The start of 2026.
 const EPOCH: Duration = Duration::from_hours(490_896);
-/// Caps the time since [`EPOCH`], in case the clock is far ahead.
+/// The maximum time since [`EPOCH`] that is used to compute a restored cluster's revision. It
+/// guards against a clock that is far ahead.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn later_revision_bump_gives_a_higher_revision_even_from_older_data() {
+    fn later_restore_starts_at_a_higher_revision_even_from_an_older_backup() {
         let at = |seconds| EPOCH + Duration::from_hours(365 * 24) + Duration::from_secs(seconds);
         let forced_twice = raised_revision(raised_revision(7, at(0)) + 5000, at(1)) + 5000;
         let forced_by_0_4 = 7 + 9 * (1_000_000_000 + 10 * age_ms(at(1)));

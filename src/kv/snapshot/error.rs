@@ -6,7 +6,7 @@ use crate::kv::command::codec::DecodeError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// The store was replaced by a received snapshot while it was being exported.
-    #[error("the store was replaced while its snapshot was made")]
+    #[error("the snapshot export failed because the store was replaced by a received snapshot")]
     Replaced,
     /// A chunk cannot be decoded.
     #[error("cannot decode a snapshot chunk: {0}")]

@@ -113,7 +113,7 @@ pub(crate) fn auth(auth: &Auth) -> [Section; 3] {
     [settings, roles, users]
 }
 
-/// The tables of a snapshot that is being read.
+/// The metadata loaded from a snapshot so far: leases, alarms, the hash check, users and roles.
 #[derive(Debug, Default)]
 pub(crate) struct Tables {
     /// The kind of the last chunk, or 0 before the first.
@@ -127,7 +127,8 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// Whether any section chunk has been read.
+    /// Whether any chunk of the snapshot's metadata sections (such as leases or users) has been
+    /// read.
     pub(crate) fn begun(&self) -> bool {
         self.last > 0
     }
@@ -211,7 +212,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Moves the tables to `store`. `attached` contains the keys with a lease.
+    /// Moves the loaded leases, alarms, hash check, users and roles into `store`. `attached` lists
+    /// each leased key with its lease id.
     pub(crate) fn finish(
         mut self,
         store: &mut Store,

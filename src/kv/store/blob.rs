@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blob_uses_the_smaller_layout_and_preserves_key_and_value() {
+    fn blob_allocates_key_and_value_separately_only_when_that_saves_memory() {
         for (key_bytes, value_bytes, is_split, memory_bytes) in [
             (10, 0, false, 32),
             (10, 256, false, 320),

@@ -14,7 +14,8 @@ use super::key_index::KeyIndex;
 /// Defragmentation starts only after compactions have freed at least this many bytes.
 const FREED_BYTES_MIN: u64 = 4 << 20;
 
-/// A step ends once it has copied this many bytes, which takes tens of microseconds.
+/// A defragmentation step ends once it has copied this many bytes, which takes tens of
+/// microseconds.
 const STEP_BYTES: usize = 256 << 10;
 
 /// The progress of defragmentation.

@@ -29,7 +29,7 @@ pub(crate) use super::version::{Fields, Version};
 pub(crate) struct KeyVersions {
     /// The newest version.
     head: Version,
-    /// All other versions, oldest first.
+    /// The key's versions other than the newest, oldest first.
     older: Option<Box<Older>>,
 }
 

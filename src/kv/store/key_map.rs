@@ -184,8 +184,8 @@ impl<'a, V: Liveness> Span<'a, V> {
     }
 
     /// The entries in order. If all keys of the leaf were already deleted at `revision`, yields
-    /// only the first entry. A scan thus skips whole leaves of tombstones, but still gets a key at
-    /// which it can end its step.
+    /// only the first entry. A scan thus skips the other tombstones, but still gets a key from
+    /// which it can resume.
     pub(crate) fn entries_at(
         mut self,
         revision: i64,
@@ -271,8 +271,8 @@ impl<V: Liveness> Leaf<V> {
         lower
     }
 
-    /// Moves the first `count` entries to a new leaf with exactly that capacity. Shrinking a list
-    /// in place would not do, because the allocator may keep its whole block.
+    /// Moves the first `count` entries to a new leaf with exactly that capacity. A new allocation
+    /// is needed because shrinking a `Vec` in place might not release any memory.
     fn take(&mut self, count: usize) -> Self {
         let values: Vec<V> = self.values.drain(..count).collect();
         let live = count_live(&values);
@@ -300,7 +300,8 @@ impl Walk {
         (self.begin.as_ref(), Bound::Unbounded)
     }
 
-    /// The indexes of the next leaf's `keys` that are in the range. `None` if the range has ended.
+    /// The index range of those `keys` that lie within the requested key range. `keys` belongs to
+    /// the next leaf. Returns `None` once the key range is exhausted.
     fn places(&mut self, keys: &[Key]) -> Option<Range<usize>> {
         let end = self.end.as_ref()?;
         let from = match std::mem::replace(&mut self.begin, Bound::Unbounded) {
@@ -390,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn capacity_stays_near_the_entry_count_for_any_insertion_order() {
+    fn key_map_wastes_little_capacity_for_any_insertion_order() {
         const COUNT: usize = 1 << 16;
         let orders: [fn(u16) -> u16; 3] = [|number| number, |number| !number, u16::reverse_bits];
         for order in orders {

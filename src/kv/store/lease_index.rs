@@ -24,8 +24,7 @@ struct Lease {
     /// The remaining time at the last checkpoint, or 0 if there was none.
     remaining_s: i64,
     keys: BTreeSet<Key>,
-    /// The position of this lease in the order in which this member added leases. The position is
-    /// not replicated.
+    /// The sequence number that this member gave the lease when adding it. It is not replicated.
     ordinal: u64,
 }
 
@@ -70,7 +69,8 @@ impl LeaseIndex {
         self.leases.range((begin, Bound::Unbounded)).map(|(id, lease)| lease.state(*id))
     }
 
-    /// The position of lease `id` in the order in which this member added leases.
+    /// The sequence number of lease `id`. Each member numbers the leases in the order in which it
+    /// adds them.
     pub(crate) fn ordinal(&self, id: LeaseId) -> Option<u64> {
         self.leases.get(&id).map(|lease| lease.ordinal)
     }

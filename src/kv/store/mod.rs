@@ -50,8 +50,7 @@ pub struct Store {
     /// The newest revision, including that of the command being applied.
     pub(super) revision: i64,
     pub(super) compacted: i64,
-    /// How far physical compaction has progressed within the revision that it compacts to: the
-    /// position of the next change to examine.
+    /// The next change that physical compaction will examine within its target revision.
     pub(super) swept: Revision,
     pub(super) discarded: Discarded,
     pub(super) pins: Pins,

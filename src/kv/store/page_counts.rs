@@ -16,10 +16,11 @@ use super::revision::Revision;
 /// Maximum number of paginated reads in the cache.
 const LISTS_MAX: usize = 64;
 
-/// A page is not cached if its `key` and `range_end` together are longer than this.
+/// The maximum combined length of `key` and `range_end` for which a range's key count is cached.
 const BOUNDS_BYTES_MAX: usize = 4 << 10;
 
-/// A range with fewer keys is not cached: it is quick to count, and would evict longer ranges.
+/// The minimum number of keys in a range for its key count to be cached. A smaller range is quick
+/// to count, and would evict larger ranges from the cache.
 const CACHED_KEYS_MIN: i64 = 2048;
 
 /// The cached key count of one page of a paginated read: the number of keys from `key` to

@@ -17,7 +17,8 @@ pub(crate) struct Pins {
 }
 
 impl Pins {
-    /// Keeps the history that a read at `floor` or above needs, until the pin is dropped.
+    /// Returns a guard that protects revision `floor` and all later ones from physical compaction
+    /// until it is dropped.
     pub(crate) fn pin(&self, floor: i64) -> Pin {
         *self.held.locked().entry(floor).or_insert(0) += 1;
         Pin { pins: self.clone(), floor }
@@ -60,7 +61,7 @@ impl Pin {
 }
 
 impl Clone for Pin {
-    /// A further pin on the same history.
+    /// Creates another pin that protects the same history from compaction.
     fn clone(&self) -> Self {
         self.pins.pin(self.floor)
     }

@@ -40,7 +40,7 @@ pub(crate) struct RevisionLog {
     begins: VecDeque<u32>,
     /// The number of changes that were removed from the front of `records`, wrapping.
     taken: u32,
-    /// The revision at the front of `begins`.
+    /// The oldest revision in this log. The first element of `begins` belongs to it.
     first: i64,
 }
 
@@ -50,7 +50,8 @@ impl RevisionLog {
         Self { records: VecDeque::new(), begins: VecDeque::new(), taken: 0, first }
     }
 
-    /// The revision of the oldest change or, if there is none, of the next one.
+    /// The revision of the oldest change in this log. If the log is empty, the revision that the
+    /// next change will have.
     pub(crate) fn first(&self) -> i64 {
         self.first
     }
@@ -70,7 +71,8 @@ impl RevisionLog {
         self.taken.wrapping_add(self.records.len() as u32)
     }
 
-    /// Adds a change. It has to be the next one of its revision, or the first of the next revision.
+    /// Appends the change at `at`. It must directly follow the last change: either in the same
+    /// revision, or as the first change of the next revision.
     pub(crate) fn push(&mut self, at: Revision, record: u32) {
         assert!(self.records.len() < NONE as usize, "too many changes for a u32 position");
         let end = self.end();
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_found_by_revision_after_compaction() {
+    fn revision_log_finds_the_remaining_changes_after_a_compaction() {
         let mut changes = RevisionLog::new(2);
         for (revision, record) in [(at(2, 0), 7), (at(3, 0), 8), (at(3, 1), 9), (at(4, 0), 7)] {
             changes.push(revision, record);
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_found_after_positions_wrap_around() {
+    fn revision_log_finds_changes_after_its_position_counter_wraps_around() {
         let mut changes = RevisionLog::new(2);
         changes.taken = u32::MAX - 1;
         for record in 2..8 {
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn revision_log_restore_accepts_gaps_only_in_the_oldest_revision() {
+    fn restored_revision_log_may_lack_changes_only_in_its_oldest_revision() {
         let some = [(at(5, 1), 1), (at(5, 3), 2), (at(6, 0), 3)];
         let restored = RevisionLog::restore(5, 6, some.into_iter()).unwrap();
         assert_eq!(restored.front(), Some((at(5, 0), Change::Lost)));

@@ -14,7 +14,8 @@ const AUTH_COPIES: u64 = 8;
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Discarded {
     pub(super) all: Cost,
-    /// The cost of the compacted revision's tombstones, which only the next compaction frees.
+    /// The size and memory of the tombstones written at the compacted revision. They stay until the
+    /// next compaction.
     pub(super) tombstones: Cost,
     /// The first compacted change whose discarded bytes have not been added to `all` yet.
     pub(in crate::kv) next: Option<Revision>,
@@ -67,7 +68,8 @@ pub(crate) struct Sizes {
     /// The memory that does not grow with the size of the keys: tables of leases, copies of users,
     /// the tombstones of the compacted revision, and unused slots.
     pub(crate) overhead: u64,
-    /// The part of the overhead that the next compaction frees.
+    /// The memory of the compacted revision's tombstones. It is included in `overhead`, and the
+    /// next compaction frees it.
     pub(crate) tombstones: u64,
     /// Whether `used` will still drop, because the bytes discarded by the last compaction have not
     /// all been subtracted yet.

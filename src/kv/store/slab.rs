@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn freed_slot_is_reused() {
+    fn slab_reuses_the_slot_of_a_removed_value() {
         let mut slab = filled(3000);
         assert_eq!((slab.remove(7), slab.remove(7), slab.get(7)), (Some(7), None, None));
         assert_eq!(slab.unused_bytes(), size_of::<Option<u32>>() as u64);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_chunks_are_freed_and_reallocated_on_demand() {
+    fn slab_frees_a_chunk_when_all_its_slots_are_empty() {
         let mut slab = filled(4 * CHUNK as u32);
         for number in (0..4 * CHUNK as u32).filter(|number| *number != 1030) {
             slab.remove(number);

@@ -33,8 +33,8 @@ pub(crate) struct Version {
     pub(crate) main: i64,
     /// The sub-revision: the position of the change within revision `main`.
     pub(crate) sub: u32,
-    /// The key's length plus one. It is nonzero so that an `Option` of a record needs no extra
-    /// space.
+    /// The key's length plus one. Being nonzero, the field gives `Option` a niche, so an optional
+    /// version needs no extra space.
     key_bytes_plus_one: NonZeroU32,
 }
 

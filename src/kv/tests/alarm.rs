@@ -66,7 +66,8 @@ fn corrupt_alarm_blocks_changes_until_disarmed() {
         clear(&mut node, member, AlarmKind::Corrupt, false);
     }
     raise(&mut node, 2, AlarmKind::Corrupt, true);
-    // An automatic alarm that names a member stops only that member, so writes continue.
+    // A `CORRUPT` alarm that the cluster itself raised for one member stops only that member, so
+    // this put succeeds.
     node.put("k", "v");
 }
 
@@ -84,7 +85,7 @@ fn member_cannot_clear_an_alarm_that_a_client_raised() {
 }
 
 #[test]
-fn alarms_are_bounded_and_survive_in_a_snapshot() {
+fn snapshot_preserves_the_maximum_number_of_active_alarms() {
     let mut node = Node::with(&["k"]);
     for member in 0..ALARMS_MAX as u64 {
         raise(&mut node, member, AlarmKind::NoSpace, member % 2 == 0);

@@ -70,7 +70,7 @@ fn finish(mut scan: AnswerScan, node: &Node) -> Response {
 }
 
 #[test]
-fn response_read_after_apply_ignores_later_writes_and_compactions() {
+fn deferred_response_is_unaffected_by_later_writes_and_compactions() {
     let (mut late, mut prompt) = (thirty_keys(), thirty_keys());
     let expected = prompt.apply(busy_txn()).unwrap();
     let mut scan = pending(&mut late, &busy_txn());
@@ -100,7 +100,7 @@ fn delete_returns_the_deleted_values_when_its_response_is_read_later() {
 }
 
 #[test]
-fn unread_response_protects_its_history_from_compaction() {
+fn compaction_keeps_the_key_versions_that_a_pending_response_needs() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &busy_txn());
     let revision = node.revision();
@@ -151,7 +151,7 @@ fn apply_returns_the_same_errors_whether_or_not_it_builds_a_response() {
 }
 
 #[test]
-fn snapshot_restore_aborts_a_response_whose_keys_are_not_yet_read() {
+fn pending_response_fails_when_a_snapshot_replaces_the_store() {
     let mut node = thirty_keys();
     let mut scan = pending(&mut node, &busy_txn());
     let mut cursor = SnapshotCursor::new(node.machine.store());
@@ -192,7 +192,7 @@ fn size_estimate_matches_the_actual_response_size() {
 }
 
 #[test]
-fn estimate_bounds_the_peak_memory_of_a_read() {
+fn peak_memory_of_a_range_read_does_not_exceed_its_estimate() {
     let mut node = Node::new();
     for number in 0..3000 {
         node.put(&format!("{number:04}"), &"v".repeat(number * 7919 % 100));

@@ -1,5 +1,5 @@
-//! Permissions, and the administration of users and roles. `tests/sim/components/users.rs`
-//! compares random requests with a model.
+//! Tests of permissions, and of the administration of users and roles.
+//! `tests/sim/components/users.rs` also compares random requests with a model.
 
 use super::*;
 use crate::kv::{
@@ -76,7 +76,7 @@ fn grant(name: &str, kind: PermissionKind, key: &str, range_end: &str) -> AuthRe
 const DENIED: Option<Error> = Some(Error::PermissionDenied);
 
 #[test]
-fn request_is_checked_against_the_union_of_roles() {
+fn permission_check_combines_the_key_ranges_of_all_roles_of_the_user() {
     use PermissionKind::{Read, ReadWrite, Write};
     let mut node = Node::with_users(&[
         ("ann", Read, "a", "c"),
@@ -298,7 +298,7 @@ fn auth_admin_errors_match_etcd() {
 }
 
 #[test]
-fn users_may_read_their_own_user_and_roles() {
+fn user_may_read_their_own_account_and_roles() {
     let mut node = Node::with_users(&[
         ("ann", PermissionKind::Read, "a", "b"),
         ("bob", PermissionKind::Read, "a", "b"),

@@ -1,4 +1,4 @@
-//! The encoding of commands.
+//! Tests of encoding and decoding commands.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +16,7 @@ fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
 }
 
 #[test]
-fn command_encoding_is_stable() {
+fn command_encoding_matches_the_recorded_bytes() {
     // These bytes may change only with a new format version, because later releases read old logs.
     let put = PutRequest { lease: -1, prev_kv: true, ..put("k", "vw") };
     assert_eq!(&Command::Put(put).encode()[..], b"\x01\x01\x01\x01k\x02vw\x01");
@@ -46,7 +46,7 @@ fn command_encoding_is_stable() {
 }
 
 #[test]
-fn decoded_command_shares_the_buffer() {
+fn command_decoder_does_not_copy_values_out_of_the_input_buffer() {
     let encoded = Command::Put(put("key", "a value")).encode();
     let Ok(Command::Put(request)) = Command::decode(&encoded) else { panic!() };
     let within = encoded.as_ptr_range();
@@ -54,7 +54,7 @@ fn decoded_command_shares_the_buffer() {
 }
 
 #[test]
-fn a_large_value_is_encoded_into_a_buffer_of_its_size() {
+fn encoding_a_command_with_a_large_value_wastes_little_buffer_capacity() {
     let large = || put("key", &"v".repeat(100_000));
     let txn = TxnRequest {
         compare: vec![compare("key", CompareResult::Equal, CompareTarget::Version(1))],
@@ -70,7 +70,7 @@ fn a_large_value_is_encoded_into_a_buffer_of_its_size() {
 }
 
 #[test]
-fn an_unknown_version_or_kind_is_an_error() {
+fn command_decoder_rejects_an_unknown_format_version_or_command_kind() {
     assert_eq!(decode(&[4, 1]), Err(DecodeError::Version(4)));
     assert_eq!(decode(&[0]), Err(DecodeError::Version(0)));
     for kind in [0, 8, 255] {
@@ -95,7 +95,7 @@ fn understood(start: &[u8]) -> Vec<u8> {
 /// Members of the first release halt at any command that is not listed here. A new command must not
 /// be written until all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
-fn the_first_release_understands_every_command() {
+fn command_decoder_accepts_only_the_command_kinds_and_flags_already_released() {
     // Command kind 13 is the only one that the first release does not understand. It is written
     // only if an operator raises the operation limit.
     const LARGE_TXN: u8 = 13;
@@ -122,7 +122,7 @@ fn the_first_release_understands_every_command() {
 }
 
 #[test]
-fn truncated_or_trailing_bytes_are_rejected() {
+fn command_decoder_rejects_truncated_input_and_trailing_bytes() {
     let encoded = Command::Put(put("key", "value")).encode();
     for length in 0..encoded.len() {
         assert!(decode(&encoded[..length]).is_err(), "cut to {length}");
@@ -139,7 +139,7 @@ fn truncated_or_trailing_bytes_are_rejected() {
 }
 
 #[test]
-fn extreme_revisions_round_trip() {
+fn command_encoding_preserves_the_minimum_and_maximum_revision() {
     for revision in [i64::MIN, -1, 0, 1, i64::MAX] {
         let command = Command::Compact(CompactionRequest { revision });
         assert_eq!(Command::decode(&command.encode()), Ok(command));
@@ -147,7 +147,7 @@ fn extreme_revisions_round_trip() {
 }
 
 #[test]
-fn nesting_is_decoded_to_its_limit_and_no_deeper() {
+fn command_decoder_rejects_txns_nested_beyond_the_depth_limit() {
     let mut request = TxnRequest::default();
     for _ in 1..TXN_DEPTH_MAX {
         request = TxnRequest { success: vec![RequestOp::Txn(request)], ..TxnRequest::default() };
@@ -160,7 +160,7 @@ fn nesting_is_decoded_to_its_limit_and_no_deeper() {
 }
 
 #[test]
-fn forged_length_allocates_nothing() {
+fn command_with_a_huge_forged_list_length_is_rejected_as_truncated() {
     let many = b"\x01\x03\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     assert_eq!(decode(many), Err(DecodeError::Truncated("comparison")));
 }
@@ -185,13 +185,15 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn command_round_trips(command in super::strategy::command()) {
+    fn any_command_is_unchanged_after_encoding_and_decoding(command in super::strategy::command()) {
         let encoded = command.encode();
         prop_assert_eq!(Command::decode(&encoded), Ok(command));
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn command_decoder_never_panics_on_arbitrary_bytes(
+        bytes in prop::collection::vec(any::<u8>(), 0..200)
+    ) {
         let bytes = Bytes::from(bytes);
         let _ = SnapshotLoader::new().chunk(&bytes);
         if let Ok(command) = Command::decode(&bytes) {

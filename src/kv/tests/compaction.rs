@@ -1,4 +1,4 @@
-//! Compaction, logical and physical.
+//! Tests of compaction: making old revisions unreadable, and freeing their memory.
 
 use super::*;
 use crate::kv::{HashScan, LiveScan, RangeScan, SnapshotError};
@@ -17,7 +17,7 @@ fn reads_fail_below_the_compacted_revision_and_succeed_at_it() {
 }
 
 #[test]
-fn compaction_rejects_past_future_and_repeated_revisions() {
+fn compaction_is_rejected_at_a_future_or_already_compacted_revision() {
     let mut node = Node::with(&["a", "b", "c"]);
     assert_eq!(node.compact(5), Err(Error::FutureRevision));
     node.compact(3).unwrap();
@@ -29,7 +29,7 @@ fn compaction_rejects_past_future_and_repeated_revisions() {
 }
 
 #[test]
-fn a_fresh_store_can_be_compacted_to_0_once() {
+fn new_store_accepts_a_compaction_at_revision_zero_only_once() {
     let mut node = Node::new();
     assert_eq!(node.compact(-1), Err(Error::Compacted));
     assert!(node.compact(0).is_ok());
@@ -41,7 +41,7 @@ fn a_fresh_store_can_be_compacted_to_0_once() {
 }
 
 #[test]
-fn physical_compaction_frees_unreadable_versions() {
+fn physical_compaction_frees_the_memory_of_compacted_key_versions() {
     let mut node = Node::new();
     for round in 0..100 {
         node.put("a", &format!("{round:0100}"));
@@ -95,7 +95,7 @@ fn compaction_drops_only_events_below_its_revision() {
 }
 
 #[test]
-fn reader_pins_only_the_history_that_it_reads() {
+fn open_range_scan_delays_freeing_the_compacted_revision_that_it_reads() {
     let mut node = Node::with(&["a", "a", "a", "a", "a"]);
     let request = RangeRequest { revision: 4, ..get("a") };
     let mut scan = RangeScan::new(request, node.machine.store()).unwrap();
@@ -125,7 +125,7 @@ fn recreated_key_survives_compaction_of_its_tombstone() {
 }
 
 #[test]
-fn slots_of_compacted_keys_are_reused() {
+fn key_index_reuses_the_slots_of_keys_removed_by_compaction() {
     let mut node = Node::new();
     for round in 0..50 {
         for number in 0..100 {
@@ -142,7 +142,7 @@ fn slots_of_compacted_keys_are_reused() {
 }
 
 #[test]
-fn hash_reflects_writes_but_not_physical_compaction() {
+fn physical_compaction_does_not_change_the_store_hash() {
     let mut node = Node::with(&["a", "b", "a"]);
     node.delete("b", "");
     let hash_at = |node: &Node, revision| node.machine.store().hash(revision);
@@ -161,7 +161,7 @@ fn hash_reflects_writes_but_not_physical_compaction() {
 }
 
 #[test]
-fn stepwise_hash_equals_one_shot_hash() {
+fn store_hash_is_the_same_whether_computed_in_one_step_or_many() {
     let mut node = Node::with(&["a", "b", "c", "d", "a", "b"]);
     let expected = node.machine.store().hash(0).unwrap();
     let mut scan = HashScan::new(0, node.machine.store()).unwrap();
@@ -175,7 +175,7 @@ fn stepwise_hash_equals_one_shot_hash() {
 }
 
 #[test]
-fn the_long_history_of_one_key_is_hashed_in_steps() {
+fn hash_scan_splits_the_long_history_of_one_key_into_several_steps() {
     let mut node = Node::with(&["a", "c"]);
     for _ in 0..50_000 {
         node.put("b", "");
@@ -193,7 +193,7 @@ fn the_long_history_of_one_key_is_hashed_in_steps() {
 }
 
 #[test]
-fn hash_restarts_when_the_store_is_replaced() {
+fn hash_scan_restarts_when_a_snapshot_replaces_the_store() {
     let (old, new) = (Node::with(&["a", "b", "c"]), Node::with(&["a", "x"]));
     let mut scan = HashScan::new(0, old.machine.store()).unwrap();
     assert_eq!(scan.step(old.machine.store(), 1), Ok(false));
@@ -210,7 +210,7 @@ fn addresses(node: &Node, keys: usize) -> Vec<*const u8> {
 }
 
 #[test]
-fn defrag_after_a_large_compaction_preserves_reads() {
+fn reads_return_the_same_data_after_defragmentation() {
     const KEYS: usize = 2000;
     let mut node = Node::new();
     for round in 0..10 {
@@ -277,7 +277,7 @@ fn records_of_deleted_keys_are_eventually_freed() {
 }
 
 #[test]
-fn keys_reserve_memory_for_their_tombstones() {
+fn memory_accounting_reserves_room_for_the_future_tombstone_of_each_key() {
     let memory_bytes = |node: &Node| {
         let store = node.machine.store();
         let sizes = store.sizes();
@@ -297,7 +297,7 @@ fn keys_reserve_memory_for_their_tombstones() {
 }
 
 #[test]
-fn only_the_reader_that_blocks_compaction_loses_its_pinned_history() {
+fn unblocking_compaction_aborts_only_the_scan_of_the_oldest_revision() {
     let mut node = Node::with(&["a", "a"]);
     let mut old = LiveScan::new(node.machine.store());
     node.put("a", "");

@@ -24,7 +24,7 @@ fn corrupt(store: &Store) -> Vec<u64> {
 }
 
 #[test]
-fn member_differing_from_the_majority_is_flagged_in_any_report_order() {
+fn corruption_check_flags_the_member_whose_hash_differs_from_the_majority() {
     for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
         let mut node = Node::with(&["k"]);
         let check = begin(&mut node, &[3, 1, 2]);
@@ -37,7 +37,7 @@ fn member_differing_from_the_majority_is_flagged_in_any_report_order() {
 }
 
 #[test]
-fn no_member_is_flagged_without_a_majority() {
+fn corruption_alarm_names_no_member_when_no_hash_has_a_majority() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     assert!(report(&mut node, check, 1, 7).is_empty());
@@ -51,7 +51,7 @@ fn no_member_is_flagged_without_a_majority() {
 }
 
 #[test]
-fn unrelated_hash_reports_are_ignored() {
+fn corruption_check_ignores_stale_duplicate_and_non_member_hash_reports() {
     let mut node = Node::with(&["k"]);
     let old = begin(&mut node, &[1, 2, 3]);
     assert!(report(&mut node, old, 1, 7).is_empty());
@@ -65,7 +65,7 @@ fn unrelated_hash_reports_are_ignored() {
 }
 
 #[test]
-fn hash_check_ignores_later_writes() {
+fn corruption_check_hash_excludes_writes_made_after_the_check_began() {
     let mut node = Node::with(&["a", "b"]);
     let expected = node.machine.store().hash(0).unwrap().hash;
     begin(&mut node, &[1]);
@@ -80,7 +80,7 @@ fn hash_check_ignores_later_writes() {
 }
 
 #[test]
-fn member_restored_during_a_hash_check_counts_reports_without_hashing() {
+fn corruption_check_in_progress_completes_after_a_snapshot_restore() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     report(&mut node, check, 1, 7);

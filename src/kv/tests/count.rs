@@ -1,4 +1,4 @@
-//! Counts and descending reads of ranges that span many leaves of the index.
+//! Tests of key counts and descending reads over ranges that span many leaves of the key index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,7 @@ fn later_pages_of_a_range_take_one_scan_step_despite_concurrent_writes() {
 }
 
 #[test]
-fn filtered_page_stops_at_its_limit() {
+fn range_scan_with_a_revision_filter_stops_fetching_keys_at_the_request_limit() {
     let node = numbered(20_000);
     for (sort_order, first) in [(SortOrder::None, 98), (SortOrder::Descend, 19_999)] {
         let page = RangeRequest { limit: 10, min_mod_revision: 100, sort_order, ..everything() };
@@ -110,7 +110,7 @@ fn paginated_read_skips_index_leaves_that_hold_only_deleted_keys() {
 }
 
 #[test]
-fn count_in_a_txn_sees_only_earlier_operations() {
+fn key_count_in_a_txn_reflects_only_the_writes_that_precede_it() {
     let mut node = numbered(KEYS);
     let count = || RequestOp::Range(RangeRequest { count_only: true, ..everything() });
     let success = vec![

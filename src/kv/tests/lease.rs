@@ -1,4 +1,4 @@
-//! Leases and the keys attached to them.
+//! Tests of leases and the keys attached to them.
 
 use super::*;
 use crate::kv::{
@@ -37,7 +37,7 @@ fn reloaded(store: &Store) -> Store {
 }
 
 #[test]
-fn a_revocation_deletes_all_keys_at_one_revision_in_their_order() {
+fn lease_revocation_deletes_the_attached_keys_in_key_order_at_one_revision() {
     let mut node = Node::new();
     grant(&mut node, 7, 10).unwrap();
     for key in ["c", "a", "b"] {
@@ -58,7 +58,7 @@ fn a_revocation_deletes_all_keys_at_one_revision_in_their_order() {
 }
 
 #[test]
-fn revoking_a_lease_without_keys_keeps_the_revision() {
+fn revoking_a_lease_without_keys_does_not_raise_the_store_revision() {
     let mut node = Node::with(&["a"]);
     grant(&mut node, 1, 10).unwrap();
     let revision = node.revision();
@@ -67,7 +67,7 @@ fn revoking_a_lease_without_keys_keeps_the_revision() {
 }
 
 #[test]
-fn grant_responses_match_etcd() {
+fn lease_grant_returns_the_same_responses_and_errors_as_etcd() {
     let mut node = Node::new();
     let Ok(Response::LeaseGrant(granted)) = grant(&mut node, -5, 100) else { panic!() };
     assert_eq!((granted.id, granted.ttl_s, granted.revision), (LeaseId(-5), 100, 1));
@@ -83,7 +83,7 @@ fn grant_responses_match_etcd() {
 }
 
 #[test]
-fn put_attaches_the_key_to_its_lease_or_detaches_it() {
+fn put_replaces_the_lease_of_a_key_unless_ignore_lease_is_set() {
     let mut node = Node::new();
     grant(&mut node, 1, 10).unwrap();
     grant(&mut node, 2, 10).unwrap();
@@ -132,7 +132,7 @@ fn lease_expiries_and_checkpoints_from_another_term_are_rejected() {
 }
 
 #[test]
-fn snapshot_holds_leases_as_of_its_index() {
+fn snapshot_contains_the_leases_that_existed_when_its_export_began() {
     let mut node = Node::new();
     for id in [3, -4, i64::MAX, i64::MIN] {
         grant(&mut node, id, 100).unwrap();
@@ -165,7 +165,7 @@ fn snapshot_holds_leases_as_of_its_index() {
 }
 
 #[test]
-fn lease_memory_is_counted_and_released() {
+fn lease_counts_towards_the_store_size_until_it_is_revoked() {
     let mut node = Node::new();
     let empty = node.machine.store().size_bytes();
     grant(&mut node, 1, 10).unwrap();

@@ -1,4 +1,4 @@
-//! Scans of the existing keys in the order of their last changes.
+//! Tests of the scan that visits all existing keys in the order of their last modification.
 
 use crate::kv::read::live_scan::{LiveScan, STEP_BYTES};
 
@@ -27,7 +27,7 @@ fn shuffled() -> Node {
 }
 
 #[test]
-fn live_keys_are_visited_once_in_mod_revision_order() {
+fn live_key_scan_visits_each_key_once_in_mod_revision_order() {
     let node = shuffled();
     let everything =
         RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
@@ -51,7 +51,7 @@ fn live_keys_are_visited_once_in_mod_revision_order() {
 }
 
 #[test]
-fn scan_ignores_concurrent_writes_and_compactions() {
+fn live_key_scan_is_unaffected_by_concurrent_writes_and_compactions() {
     let mut node = shuffled();
     let mut scan = LiveScan::within(node.machine.store(), 5);
     let before = scanned(&node, &mut scan, 1);
@@ -71,7 +71,7 @@ fn scan_ignores_concurrent_writes_and_compactions() {
 }
 
 #[test]
-fn scan_step_is_bounded_in_bytes() {
+fn live_key_scan_ends_a_step_at_the_byte_limit() {
     let mut node = Node::new();
     let value = "v".repeat(STEP_BYTES / 4);
     for key in 0..20 {

@@ -1,4 +1,4 @@
-//! Compares the store with the model while everything is interleaved: commands, reads at any
+//! Tests the store against the reference model with a random mix of commands, reads at any
 //! revision, long scans, physical compaction and snapshots.
 
 use std::ops::Bound;
@@ -148,7 +148,7 @@ impl Stores {
             Ok(Answer::Pending(scan)) => self.answers.push((scan, expected.clone().unwrap())),
             Err(error) => assert_eq!(Err(error), expected, "{command:?}"),
         }
-        // `apply`, which builds no answer, must have the same effect.
+        // Applying the command without building a response must have the same effect.
         let outcome = self.unswept.apply(at(self.index), decoded.clone());
         assert_eq!(outcome.err(), expected.as_ref().err().copied(), "{command:?}");
         for machine in &mut self.restored {
@@ -291,7 +291,7 @@ proptest! {
     })]
 
     #[test]
-    fn store_matches_the_model(steps in vec(step(), 1..120)) {
+    fn store_behaves_like_the_reference_model_under_random_commands(steps in vec(step(), 1..120)) {
         let mut stores = Stores::new();
         for step in steps {
             stores.step(step);

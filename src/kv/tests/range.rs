@@ -1,4 +1,4 @@
-//! Reads of ranges.
+//! Tests of range reads.
 
 use super::*;
 use crate::kv::{RangeScan, SortOrder, SortTarget};
@@ -12,7 +12,7 @@ fn node() -> Node {
 }
 
 #[test]
-fn an_empty_range_end_means_one_key() {
+fn range_request_with_an_empty_range_end_reads_a_single_key() {
     let response = node().range(&get("b")).unwrap();
     assert_eq!((keys(&response), response.count, response.more), (vec!["b"], 1, false));
     assert_eq!(node().range(&get("bb")).unwrap().count, 0);
@@ -24,13 +24,13 @@ fn range_end_is_exclusive() {
 }
 
 #[test]
-fn zero_byte_range_end_is_unbounded() {
+fn range_end_of_a_single_nul_byte_reads_to_the_end_of_the_keyspace() {
     assert_eq!(keys(&node().range(&between("c", "\0")).unwrap()), ["c", "d", "e"]);
     assert_eq!(node().range(&everything()).unwrap().count, 5);
 }
 
 #[test]
-fn inverted_range_is_empty() {
+fn range_read_returns_no_keys_when_its_end_precedes_its_start() {
     for (begin, end) in [("d", "b"), ("b", "b"), ("b\0", "b")] {
         let response = node().range(&between(begin, end)).unwrap();
         assert_eq!((response.count, response.kvs.len()), (0, 0));
@@ -38,7 +38,7 @@ fn inverted_range_is_empty() {
 }
 
 #[test]
-fn the_header_has_the_current_revision_also_for_an_old_read() {
+fn read_at_a_past_revision_returns_the_current_revision_in_its_header() {
     let request = RangeRequest { revision: 3, ..everything() };
     let response = node().range(&request).unwrap();
     assert_eq!((response.revision, keys(&response)), (8, vec!["a", "c"]));
@@ -53,14 +53,14 @@ fn range_at_a_zero_or_negative_revision_reads_the_current_state() {
 }
 
 #[test]
-fn a_future_revision_is_refused() {
+fn range_read_at_a_future_revision_is_rejected() {
     assert_eq!(node().get_at("a", 9), Err(Error::FutureRevision));
     assert_eq!(node().get_at("a", i64::MAX), Err(Error::FutureRevision));
     assert!(node().get_at("a", 8).unwrap().is_some());
 }
 
 #[test]
-fn a_key_is_read_as_of_any_revision() {
+fn read_at_a_past_revision_returns_the_state_that_the_key_had_then() {
     let mut node = node();
     node.delete("a", "");
     assert_eq!(node.get_at("a", 2).unwrap(), None);
@@ -71,7 +71,7 @@ fn a_key_is_read_as_of_any_revision() {
 }
 
 #[test]
-fn the_count_ignores_limit_and_filters() {
+fn range_response_count_includes_keys_excluded_by_the_limit_or_filters() {
     let request = RangeRequest { limit: 2, ..everything() };
     let response = node().range(&request).unwrap();
     assert_eq!((keys(&response), response.count, response.more), (vec!["a", "b"], 5, true));
@@ -94,7 +94,7 @@ fn range_sets_the_more_flag_when_the_limit_truncates_it() {
 }
 
 #[test]
-fn count_only_ignores_the_limit() {
+fn count_only_range_request_counts_keys_beyond_its_limit() {
     let request = RangeRequest { count_only: true, limit: 2, ..everything() };
     let response = node().range(&request).unwrap();
     assert_eq!((response.count, response.more, response.kvs.len()), (5, false, 0));
@@ -103,14 +103,14 @@ fn count_only_ignores_the_limit() {
 }
 
 #[test]
-fn keys_only_omits_only_the_value() {
+fn keys_only_range_read_returns_all_fields_except_the_value() {
     let request = RangeRequest { keys_only: true, ..get("a") };
     let kv = node().range(&request).unwrap().kvs.pop().unwrap();
     assert_eq!(kv, KeyValue { value: Bytes::new(), ..node().get("a").unwrap() });
 }
 
 #[test]
-fn keys_only_still_sorts_by_value() {
+fn keys_only_range_read_can_be_sorted_by_value() {
     let request = RangeRequest {
         keys_only: true,
         sort_target: SortTarget::Value,
@@ -141,7 +141,7 @@ fn range_sorts_by_every_sort_target_in_both_directions() {
 }
 
 #[test]
-fn limit_applies_after_sorting() {
+fn range_read_applies_its_limit_after_sorting() {
     let request = RangeRequest {
         sort_target: SortTarget::Mod,
         sort_order: SortOrder::Descend,
@@ -153,7 +153,7 @@ fn limit_applies_after_sorting() {
 }
 
 #[test]
-fn range_is_truncated_before_sorting_when_no_sort_order_is_given() {
+fn range_read_with_a_sort_target_but_no_sort_order_truncates_before_sorting() {
     // etcd fetches one key more than the limit (a, b and c), and sorts only those by revision.
     let request = RangeRequest { sort_target: SortTarget::Mod, limit: 2, ..everything() };
     let response = node().range(&request).unwrap();
@@ -172,7 +172,7 @@ fn mod_and_create_revision_filters_are_inclusive() {
 }
 
 #[test]
-fn large_sorted_range_keeps_the_top_keys() {
+fn large_range_read_sorted_by_descending_value_returns_the_highest_values() {
     let mut node = Node::new();
     for number in 0..5000_u32 {
         node.put(&format!("{number:04}"), &format!("{:04}", number * 7919 % 5000));
@@ -190,7 +190,7 @@ fn large_sorted_range_keeps_the_top_keys() {
 }
 
 #[test]
-fn sorted_range_sets_the_more_flag_after_pruning_surplus_keys() {
+fn large_sorted_range_read_reports_that_more_keys_exist_beyond_its_limit() {
     // Sizes around the threshold at which a sorted, limited read drops surplus keys.
     for count in 1024..1040_u32 {
         let mut node = Node::new();
@@ -223,7 +223,7 @@ fn range_limit_is_enforced_across_scan_steps() {
 }
 
 #[test]
-fn stepwise_range_reads_one_revision() {
+fn multi_step_range_scan_is_unaffected_by_concurrent_writes() {
     let mut node = Node::new();
     for number in 0..10_000 {
         node.put(&format!("{number:05}"), "old");
@@ -247,14 +247,14 @@ fn stepwise_range_reads_one_revision() {
 }
 
 #[test]
-fn a_small_range_is_done_in_one_step() {
+fn scan_of_a_small_key_range_finishes_in_one_step() {
     let node = node();
     let mut scan = RangeScan::new(everything(), node.machine.store()).unwrap();
     assert_eq!(scan.step(node.machine.store(), 5), Ok(true));
 }
 
 #[test]
-fn scan_restarts_when_the_store_is_replaced() {
+fn range_scan_restarts_when_a_snapshot_replaces_the_store() {
     let old = Node::with(&["a", "b", "c"]);
     let new = Node::with(&["x"]);
     let mut scan = RangeScan::new(everything(), old.machine.store()).unwrap();

@@ -1,4 +1,4 @@
-//! Export and loading of snapshots, including damaged ones.
+//! Tests of exporting and loading snapshots, including damaged ones.
 
 use super::*;
 use crate::kv::{DecodeError, SnapshotCursor, SnapshotError, SnapshotLoader, Store};
@@ -40,7 +40,7 @@ fn node() -> Node {
 }
 
 #[test]
-fn restored_store_equals_the_original() {
+fn store_restored_from_a_snapshot_equals_the_original() {
     let node = node();
     let restored = load(&export(node.machine.store(), 1000)).unwrap();
     let store = node.machine.store();
@@ -74,7 +74,7 @@ fn snapshot_of_an_empty_store_round_trips() {
 /// new one must not be written until all members understand it: see
 /// docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
-fn the_first_release_understands_every_snapshot() {
+fn snapshot_format_has_only_the_chunk_kinds_of_the_first_release() {
     let head = export(Node::new().machine.store(), 10)[0].clone();
     assert_eq!(&head[..2], b"\x01\x01", "the kind of the chunk, and the version of the format");
     let is_understood = |kind: &u8| {
@@ -89,7 +89,7 @@ fn the_first_release_understands_every_snapshot() {
 }
 
 #[test]
-fn snapshot_ignores_concurrent_writes() {
+fn snapshot_excludes_writes_made_during_its_export() {
     let mut node = node();
     let expected = export(node.machine.store(), 100);
     let mut cursor = SnapshotCursor::new(node.machine.store());
@@ -109,14 +109,14 @@ fn snapshot_ignores_concurrent_writes() {
 }
 
 #[test]
-fn snapshot_is_independent_of_physical_compaction() {
+fn snapshot_content_is_the_same_before_and_after_physical_compaction() {
     let (lazy, mut eager) = (node(), node());
     eager.sweep();
     assert_eq!(export(lazy.machine.store(), 500), export(eager.machine.store(), 500));
 }
 
 #[test]
-fn chunks_have_the_requested_size() {
+fn snapshot_chunks_exceed_the_requested_size_only_slightly() {
     let node = node();
     let chunks = export(node.machine.store(), 400);
     let largest = chunks.iter().map(Bytes::len).max().unwrap();
@@ -127,7 +127,7 @@ fn chunks_have_the_requested_size() {
 }
 
 #[test]
-fn restored_machine_applies_and_compacts() {
+fn restored_store_still_equals_the_original_after_further_writes_and_compactions() {
     let node = node();
     let store = load(&export(node.machine.store(), 1000)).unwrap();
     let mut restored = Node { machine: Machine::restore(store, node.index), index: node.index };
@@ -152,7 +152,7 @@ fn restored_machine_applies_and_compacts() {
 }
 
 #[test]
-fn replacing_the_store_aborts_its_snapshot() {
+fn snapshot_export_fails_when_the_store_is_replaced() {
     let node = node();
     let mut cursor = SnapshotCursor::new(node.machine.store());
     cursor.next_chunk(node.machine.store(), 100).unwrap();
@@ -162,7 +162,7 @@ fn replacing_the_store_aborts_its_snapshot() {
 }
 
 #[test]
-fn lost_repeated_swapped_or_truncated_chunk_is_detected() {
+fn snapshot_loader_rejects_missing_repeated_reordered_or_truncated_chunks() {
     let chunks = export(node().machine.store(), 300);
     assert!(load(&chunks).is_ok());
     for place in 0..chunks.len() {
@@ -185,7 +185,7 @@ fn lost_repeated_swapped_or_truncated_chunk_is_detected() {
 }
 
 #[test]
-fn every_flipped_bit_is_detected() {
+fn any_flipped_bit_in_a_snapshot_fails_the_load_or_changes_the_store_hash() {
     let mut node = Node::with(&["a", "b", "a", "some longer key that is not in the index"]);
     node.delete("b", "");
     node.compact(4).unwrap();

@@ -1,4 +1,5 @@
-//! Random requests. They use few keys and revisions, so that they affect each other.
+//! Generates random requests for property tests. The requests share a small set of keys and
+//! revisions, so that they often interact.
 
 use bytes::Bytes;
 use proptest::collection::vec;

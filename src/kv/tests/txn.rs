@@ -1,4 +1,4 @@
-//! Transactions.
+//! Tests of transactions.
 
 use super::*;
 use crate::kv::TxnScan;
@@ -46,7 +46,7 @@ fn all_changes_of_a_transaction_have_one_revision() {
 }
 
 #[test]
-fn txn_without_changes_keeps_the_revision() {
+fn txn_that_changes_no_key_does_not_raise_the_store_revision() {
     let mut node = Node::with(&["a"]);
     let response = node.txn(txn(vec![op_get("a"), op_delete("b", "z")])).unwrap();
     assert_eq!((response.revision, node.revision()), (2, 2));
@@ -54,7 +54,7 @@ fn txn_without_changes_keeps_the_revision() {
 }
 
 #[test]
-fn comparisons_select_the_branch() {
+fn txn_executes_its_success_branch_only_when_its_comparisons_hold() {
     let mut node = Node::with(&["a"]);
     let request = TxnRequest {
         compare: vec![compare("a", CompareResult::Equal, CompareTarget::Version(2))],
@@ -100,7 +100,7 @@ fn every_compare_target_supports_every_operator() {
 }
 
 #[test]
-fn missing_key_compares_as_zero_and_fails_every_value_comparison() {
+fn txn_comparison_treats_a_missing_key_as_having_zero_revisions_and_no_value() {
     let mut node = Node::with(&["gone"]);
     node.delete("gone", "");
     for key in ["gone", "never"] {
@@ -123,7 +123,7 @@ fn missing_key_compares_as_zero_and_fails_every_value_comparison() {
 }
 
 #[test]
-fn a_range_comparison_must_hold_for_every_key() {
+fn txn_comparison_on_a_key_range_succeeds_only_if_every_key_satisfies_it() {
     let mut node = Node::with(&["a", "b", "c", "c"]);
     let on = |begin: &str, end: &str, target| Compare {
         range_end: bytes(end),
@@ -172,7 +172,7 @@ fn txn_operation_sees_earlier_operations() {
 }
 
 #[test]
-fn only_nested_txn_responses_have_revision_zero() {
+fn response_header_of_a_nested_txn_has_revision_zero() {
     let mut node = Node::new();
     let ops = vec![op_put("a", ""), op_txn(vec![op_put("b", "")], vec![]), op_delete("x", "")];
     let response = node.txn(txn(ops)).unwrap();
@@ -211,7 +211,7 @@ fn failing_operation_aborts_the_txn() {
 }
 
 #[test]
-fn branch_not_taken_is_not_checked() {
+fn txn_succeeds_when_only_its_unexecuted_branch_reads_a_future_revision() {
     let mut node = Node::with(&["a"]);
     let future = RequestOp::Range(RangeRequest { revision: 99, ..get("a") });
     let request = TxnRequest {
@@ -255,7 +255,7 @@ fn nested_txns_share_the_operation_limit() {
 }
 
 #[test]
-fn txn_over_the_default_operation_limit_uses_a_distinct_command_kind() {
+fn txn_over_the_default_operation_limit_is_encoded_with_its_own_type_byte() {
     let gets = |count| txn(vec![op_get("a"); count]);
     assert_eq!(gets(200).validate_within(200), Ok(()));
     assert_eq!(gets(201).validate_within(200), Err(Error::TooManyOps));
@@ -306,7 +306,7 @@ fn invalid_txn_operation_is_refused_in_any_branch() {
 }
 
 #[test]
-fn one_key_may_not_be_put_twice_or_put_and_deleted() {
+fn txn_with_conflicting_writes_to_the_same_key_is_rejected() {
     for ops in [
         vec![op_put("a", ""), op_put("a", "")],
         vec![op_put("b", ""), op_delete("a", "c")],
@@ -361,7 +361,7 @@ fn nested_txn_may_delete_a_key_that_an_earlier_nested_txn_put() {
 }
 
 #[test]
-fn huge_txn_is_validated_quickly() {
+fn txn_with_tens_of_thousands_of_nested_operations_passes_validation() {
     // Nest 41 * 42 * 43 operations. The three levels add up to 126, just within the limit of 128.
     let mut request = txn(Vec::new());
     for outer in 0..41_u32 {
@@ -387,7 +387,7 @@ fn only_a_transaction_without_writes_on_any_branch_is_read_only() {
 }
 
 #[test]
-fn a_read_only_transaction_needs_no_log() {
+fn read_only_txn_executes_without_a_raft_log_entry() {
     let node = Node::with(&["a"]);
     let request = TxnRequest {
         compare: vec![compare("a", CompareResult::Equal, CompareTarget::Mod(2))],
@@ -401,7 +401,7 @@ fn a_read_only_transaction_needs_no_log() {
 }
 
 #[test]
-fn stepwise_read_only_txn_reads_one_revision() {
+fn multi_step_read_only_txn_reads_all_its_ranges_from_the_same_store_state() {
     let mut node = Node::with(&["a", "b", "c", "a"]);
     let old = RangeRequest { revision: 2, ..everything() };
     let inner = TxnRequest {
@@ -438,7 +438,7 @@ fn read_txn_panics_on_a_transaction_that_writes() {
 }
 
 #[test]
-fn put_errors_precede_range_errors() {
+fn txn_reports_the_put_error_when_both_a_put_and_a_range_read_fail() {
     let mut node = Node::with(&["k"]);
     let future = RequestOp::Range(RangeRequest { revision: 99, ..get("k") });
     let missing = RequestOp::Put(PutRequest { ignore_lease: true, ..put("none", "v") });

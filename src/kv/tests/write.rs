@@ -1,4 +1,4 @@
-//! Revisions, puts and deletions.
+//! Tests of puts and deletions, and of the revisions that they create.
 
 use super::*;
 use crate::kv::OperationCounts;
@@ -38,7 +38,7 @@ fn put_returns_prev_kv_only_on_request() {
 }
 
 #[test]
-fn ignore_value_keeps_the_value_and_still_counts_as_a_put() {
+fn put_with_ignore_value_writes_a_new_version_with_the_old_value() {
     let mut node = Node::with(&["a"]);
     let keep = || PutRequest { ignore_value: true, ..put("a", "") };
     node.apply(Command::Put(keep())).unwrap();
@@ -47,7 +47,7 @@ fn ignore_value_keeps_the_value_and_still_counts_as_a_put() {
 }
 
 #[test]
-fn ignore_value_needs_an_existing_key_and_no_value() {
+fn put_with_ignore_value_is_rejected_if_it_has_a_value_or_the_key_is_missing() {
     let mut node = Node::with(&["a"]);
     node.delete("a", "");
     let missing = PutRequest { ignore_value: true, ..put("a", "") };
@@ -74,7 +74,7 @@ fn put_with_a_missing_lease_or_invalid_ignore_lease_is_rejected() {
 }
 
 #[test]
-fn an_empty_key_is_refused() {
+fn request_with_an_empty_key_is_rejected() {
     let mut node = Node::new();
     assert_eq!(node.apply(Command::Put(put("", "x"))), Err(Error::EmptyKey));
     assert_eq!(node.apply(Command::DeleteRange(delete("", "x"))), Err(Error::EmptyKey));
@@ -83,7 +83,7 @@ fn an_empty_key_is_refused() {
 }
 
 #[test]
-fn delete_that_matches_no_key_keeps_the_revision() {
+fn delete_that_matches_no_key_does_not_raise_the_store_revision() {
     let mut node = Node::with(&["b"]);
     assert_eq!(node.delete("a", ""), (0, 2));
     assert_eq!(node.delete("c", "z"), (0, 2));
@@ -112,7 +112,7 @@ fn delete_returns_prev_kvs_in_key_order() {
 }
 
 #[test]
-fn events_carry_the_change_and_prev_kv() {
+fn watch_events_contain_the_new_and_the_previous_state_of_the_key() {
     let mut node = Node::with(&["a", "b"]);
     node.put("a", "2");
     node.delete("a", "c");
@@ -139,7 +139,7 @@ fn stored_values_do_not_retain_the_request_buffer() {
 
 #[test]
 #[should_panic(expected = "already applied 5")]
-fn applying_an_index_twice_panics() {
+fn state_machine_panics_when_a_log_index_is_applied_twice() {
     let mut machine = Machine::new();
     let command = || Command::Put(put("a", "b"));
     machine.apply(at(5), command()).unwrap();
@@ -147,7 +147,7 @@ fn applying_an_index_twice_panics() {
 }
 
 #[test]
-fn equal_commands_make_equal_stores() {
+fn stores_are_equal_after_applying_the_same_commands() {
     let build = |sweeping: bool| {
         let mut node = Node::new();
         for round in 0..300_u32 {
@@ -189,7 +189,7 @@ fn error_messages_match_etcd() {
 }
 
 #[test]
-fn operation_counts_include_txn_operations() {
+fn store_metrics_count_the_operations_inside_a_txn() {
     let mut node = Node::with(&["a", "b"]);
     node.range(&get("a")).unwrap();
     node.apply(Command::DeleteRange(delete("a", ""))).unwrap();

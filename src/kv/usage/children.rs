@@ -4,7 +4,8 @@ use super::{Usage, folder_end};
 
 const KEPT_MAX: usize = 100;
 
-/// The maximum total length of the kept paths. It bounds a request's memory and its response.
+/// The maximum total length of the key and folder names in a usage report. It bounds the report's
+/// memory and the size of the response.
 const PATHS_BYTES_MAX: usize = 2 << 20;
 
 /// How keys are grouped and ranked.

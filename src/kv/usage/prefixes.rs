@@ -54,8 +54,8 @@ impl Prefixes {
                 let inner = self.below(prefix, depth);
                 let dominant: u64 = inner.iter().take(DOMINANT_MAX).map(|(_, bytes)| bytes).sum();
                 let direct = bytes - inner.iter().map(|(_, bytes)| bytes).sum::<u64>();
-                // Split a folder only if the keys outside its subfolders hold at most a tenth of
-                // its bytes, because the split drops those keys from the report.
+                // Report the subfolders instead of their parent only if they hold at least 90 % of
+                // its bytes. Keys directly in the parent then disappear from the report.
                 if dominant > bytes / 2 && direct <= bytes / 10 {
                     folders.extend(inner);
                 } else {

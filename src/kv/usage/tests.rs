@@ -28,7 +28,7 @@ fn compact(machine: &mut Machine) {
 }
 
 #[test]
-fn scan_sums_one_revision_despite_writes_and_compactions() {
+fn space_usage_scan_is_unaffected_by_concurrent_writes_and_compactions() {
     for budget in [1, 2, 3, 100] {
         let mut machine = Machine::new();
         write(&mut machine, &["/a/1", "/a/1", "/a/1", "/a/2", "/b/1", "-/b/1", "/top"]);
@@ -71,7 +71,7 @@ fn usage_report_keeps_only_the_largest_keys_and_folders() {
 }
 
 #[test]
-fn usage_report_splits_a_prefix_only_when_few_subfolders_dominate_it() {
+fn usage_report_lists_subfolders_when_a_few_of_them_hold_most_of_the_bytes() {
     let mut prefixes = Prefixes::default();
     for number in 0..20_000 {
         prefixes.add(format!("/registry/events/shop/{number}").as_bytes(), 9);
@@ -84,7 +84,7 @@ fn usage_report_splits_a_prefix_only_when_few_subfolders_dominate_it() {
 }
 
 #[test]
-fn key_history_lists_all_uncompacted_changes_across_a_deletion() {
+fn key_history_includes_changes_from_before_the_key_was_deleted() {
     let mut machine = Machine::new();
     write(&mut machine, &["k", "k", "other", "-k", "k"]);
     let changes = |machine: &Machine, limit| -> Vec<_> {

@@ -35,8 +35,9 @@ impl SparseChanges {
 }
 
 impl Store {
-    /// The changes of `keys` from revision `from` on. None if they are not sparse, or if the search
-    /// would visit more than `visits_max` leaves, keys and versions.
+    /// Searches the key index for the changes of `keys` from revision `from` on. Returns `None` if
+    /// those keys changed too often for the search to pay off, or if it would visit more than
+    /// `visits_max` leaves, keys and versions.
     pub(crate) fn sparse_changes(
         &self,
         keys: &KeySet,

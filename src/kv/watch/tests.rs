@@ -1,4 +1,4 @@
-//! Compares the interval tree with a linear search, and the events of the change readers with the
+//! Tests that the interval tree agrees with a linear search, and that watch events match the
 //! applied writes.
 
 use proptest::prelude::*;
@@ -122,7 +122,7 @@ proptest! {
 }
 
 #[test]
-fn change_reader_sees_every_prev_kv_despite_compaction() {
+fn watch_reader_returns_previous_values_despite_a_concurrent_compaction() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "0");
     let mut reader = ChangeReader::begin(machine.store());
@@ -150,7 +150,7 @@ fn change_reader_sees_every_prev_kv_despite_compaction() {
 }
 
 #[test]
-fn change_reader_resumes_or_reports_compaction_after_restore() {
+fn watch_reader_resumes_after_a_restore_unless_its_next_revision_is_compacted() {
     let restored = |upto: i64, compacted: Option<i64>| {
         let mut machine = Machine::new();
         for number in 2..=upto {
@@ -175,7 +175,7 @@ fn change_reader_resumes_or_reports_compaction_after_restore() {
 }
 
 #[test]
-fn history_is_read_in_whole_revisions_and_not_below_a_compaction() {
+fn past_watch_events_are_readable_until_their_revision_is_compacted() {
     let mut machine = Machine::new();
     for number in 0..6 {
         put(&mut machine, ["a", "b"][number % 2], &number.to_string());
@@ -205,7 +205,7 @@ fn history_is_read_in_whole_revisions_and_not_below_a_compaction() {
 }
 
 #[test]
-fn events_of_a_large_revision_survive_compaction_while_pinned() {
+fn watch_reads_all_events_of_a_large_revision_despite_a_concurrent_compaction() {
     let mut machine = Machine::new();
     for number in 0..10 {
         put(&mut machine, &format!("k{number}"), "v");
@@ -261,7 +261,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(harness::sweep::size(32) as u32))]
 
     #[test]
-    fn sparse_search_finds_the_same_events_as_a_full_scan(
+    fn key_index_search_finds_the_same_watch_events_as_a_full_history_scan(
         writes in prop::collection::vec((0..600, prop::bool::weighted(0.2)), 1000..1500),
         compacted in 1..500_i64,
         watches in prop::collection::vec((0..600, 0..30, 0..1000_i64), 20),
@@ -294,7 +294,7 @@ proptest! {
 }
 
 #[test]
-fn index_search_for_watch_events_succeeds_only_when_changes_are_sparse() {
+fn watch_finds_past_events_through_the_key_index_only_for_rarely_changed_keys() {
     let mut machine = Machine::new();
     (0..10_000).for_each(|number| put(&mut machine, &format!("quiet/{number:04}"), ""));
     let from = machine.store().revision() + 1;
