@@ -186,8 +186,8 @@ pub(super) fn with_default(
     (first, advertised)
 }
 
-/// Formats the client addresses as the Raft log stores them. Only the plain addresses of a member
-/// that also serves TLS get a scheme (`http://`).
+/// Formats the client addresses as the Raft log stores them, normally without a scheme. If the
+/// member serves both TLS and plain addresses, the plain ones get the prefix `http://`.
 pub(super) fn published(first: &HostPort, more: &[Endpoint<HostPort>], has_tls: bool) -> String {
     let more = more.iter().map(|Endpoint { address, tls }| {
         let scheme = if *tls == has_tls { "" } else { "http://" };

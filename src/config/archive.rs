@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_and_directories_are_accepted() {
+    fn archive_url_variable_accepts_bucket_urls_and_local_directories() {
         for (raw, shown) in [
             ("s3://my.bucket/a/b/", "s3://my.bucket/a/b"),
             ("\"GS://bucket\"\r", "gs://bucket/"),

@@ -83,7 +83,7 @@ pub(super) fn root_password(reader: &mut Reader) -> Option<RootPassword> {
     let text = reader.raw(ROOT_PASSWORD).map(RootPassword::Text);
     let file = reader.raw(ROOT_PASSWORD_FILE).map(|path| RootPassword::File(path.into()));
     if text.is_some() && file.is_some() {
-        reader.fault(ROOT_PASSWORD_FILE, format!("either this or {ROOT_PASSWORD}"));
+        reader.fault(ROOT_PASSWORD_FILE, format!("this variable or {ROOT_PASSWORD}, but not both"));
     }
     text.or(file)
 }
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_settings_accept_any_case_a_trailing_comma_and_units() {
+    fn auth_token_variables_accept_mixed_case_a_trailing_comma_and_time_units() {
         let pairs = [("RAFT_AUTH_TOKEN", "Simple,"), ("RAFT_AUTH_TOKEN_TTL_MS", "1h")];
         let read = crate::config::Config::from_pairs(pairs).expect("valid").authentication;
         assert_eq!((read.token, read.token_ttl_ms), (TokenKind::Simple, 3_600_000));

@@ -42,7 +42,8 @@ pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64
     limits.into_iter().flatten().filter(|bytes| (1..UNLIMITED_FROM).contains(bytes)).min()
 }
 
-/// Reads the size of the cgroup's socket buffers, which the resident memory of a process excludes.
+/// Reads the size of the cgroup's socket buffers. These do not count towards a process's resident
+/// memory.
 #[derive(Debug)]
 pub(crate) struct SocketMemory(Vec<(Version, PathBuf)>);
 
@@ -126,13 +127,13 @@ mod tests {
     }
 
     #[test]
-    fn v2_limit_is_read_from_memory_max() {
+    fn cgroup_v2_memory_limit_is_read_from_the_memory_max_file() {
         assert_eq!(limit("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "1000\n")]), Some(1000));
         assert_eq!(limit("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "max\n")]), None);
     }
 
     #[test]
-    fn v2_uses_lowest_limit_of_all_ancestors() {
+    fn cgroup_v2_memory_limit_is_the_lowest_limit_among_the_ancestor_groups() {
         let files = [
             ("/sys/fs/cgroup/a/b/c/memory.max", "max\n"),
             ("/sys/fs/cgroup/a/b/memory.max", "3000\n"),
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_container_inherits_the_limit_of_its_pod() {
+    fn cgroup_v1_container_inherits_the_memory_limit_of_its_pod() {
         let groups = "5:cpu:/x\n4:memory:/pod/container\n0::/\n";
         let mounts = "1 0 0:1 /x /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu\n\
                       2 0 0:2 /pod/container /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_socket_memory_is_reported_only_under_a_memory_limit() {
+    fn cgroup_v2_socket_memory_is_reported_only_when_a_memory_limit_is_set() {
         for (max, expected) in [("1000\n", 300), ("max\n", 0)] {
             let read = |path: &Path| {
                 let text = match path.to_str()? {
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_limit_without_cgroups() {
+    fn no_memory_limit_is_detected_without_cgroups() {
         assert_eq!(memory_limit(|_| None), None);
         assert_eq!(limit("", "nonsense", &[]), None);
     }

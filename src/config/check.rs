@@ -236,7 +236,7 @@ fn members(
     let advertised = addresses::advertised(reader, listen);
     let id = identity?.id;
     if peer_overrides.iter().any(|peer| peer.id == id) {
-        reader.fault("RAFT_PEER_OVERRIDES", format!("other members than RAFT_NODE_ID={id}"));
+        reader.fault("RAFT_PEER_OVERRIDES", format!("no entry for this node, RAFT_NODE_ID={id}"));
     }
     let own_entry = peers.iter().flatten().find(|peer| peer.id == id).cloned();
     let joins = reader.is_set("RAFT_JOIN") && own_entry.is_none();
@@ -251,7 +251,7 @@ fn members(
         reader.fault("RAFT_REPLACES", expected);
     }
     if replaces == Some(id) {
-        reader.fault("RAFT_REPLACES", "another member than RAFT_NODE_ID: ids are never reused");
+        reader.fault("RAFT_REPLACES", "an id that differs from RAFT_NODE_ID: ids are never reused");
     }
     if peers.is_some() && own_entry.is_none() && !joins {
         let expected = format!("an entry for this node, RAFT_NODE_ID={id}, or RAFT_JOIN as well");

@@ -93,8 +93,8 @@ impl Environment {
         }
     }
 
-    /// Records a `fault`, but keeps the variable set, so that dependent variables cause no
-    /// follow-up faults. The stored value is the redacted one from the `fault`.
+    /// Records that variable `name` is invalid. The variable still counts as set, so that variables
+    /// that depend on it cause no further errors. Its value is stored in redacted form.
     fn add_faulty(&mut self, name: &'static str, fault: Fault) {
         self.set.insert(name, fault.value.clone());
         self.faults.push(fault);
@@ -119,8 +119,9 @@ impl Environment {
         };
         if (path != raw || expected.is_some()) && has_content(Path::new(raw)) {
             self.warnings.push(format!(
-                "{name}={raw:?} exists under exactly this name, with its quotes, blanks or `~`, \
-                 and is used. Stop the member, rename it and correct the variable"
+                "{name}={raw:?} is used as written, because it exists under exactly this name, \
+                 including its quotes, blanks or `~`. Stop the member, rename the path and \
+                 correct the variable"
             ));
             return raw;
         }

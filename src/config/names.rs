@@ -54,7 +54,8 @@ pub(super) fn hint(name: &str) -> String {
     }
 }
 
-/// The most similar of the `known` names, unless more than half of it differs.
+/// The name in `known` that is most similar to `name`. Returns `None` if even that name differs in
+/// more than half of its characters.
 pub(crate) fn nearest<'k>(name: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
     let scored = known.map(|known| (strsim::normalized_levenshtein(name, known), known));
     let (similarity, known) = scored.max_by(|a, b| a.0.total_cmp(&b.0))?;
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn service_variables_are_recognized() {
+    fn kubernetes_service_variables_are_distinguished_from_misspelt_settings() {
         for (name, value) in [
             ("RAFT_SERVICE_HOST", "10.0.0.7"),
             ("RAFT_SERVICE_PORT", "2379"),

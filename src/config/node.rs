@@ -89,7 +89,7 @@ pub struct NodeConfig {
     pub(crate) response_memory_bytes: u64,
     pub(crate) auto_compaction: AutoCompaction,
 
-    // The data, their checks and their copies
+    // Data directory, integrity checks, backups and archive
     pub(crate) data_dir: PathBuf,
     pub(crate) corrupt_check_interval_ms: u64,
     pub(crate) scrub_interval_ms: u64,

@@ -33,7 +33,8 @@ fn is_url(text: &str) -> bool {
     })
 }
 
-/// A fault that leaves out the user, the password and the query of `url`, which may be secrets.
+/// Builds the configuration error for `url`. The error omits the URL's user, password and query,
+/// which may be secrets.
 pub(super) fn url_fault(variable: &str, url: &str, expected: String) -> Fault {
     let (url, query) = url.split_once('?').map_or((url, ""), |(url, _)| (url, "?…"));
     let shown = url.rsplit_once('@').map_or(url.to_owned(), |(_, rest)| format!("…@{rest}"));
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn url_is_refused_and_a_path_with_a_colon_is_not() {
+    fn path_check_distinguishes_a_url_from_a_path_that_contains_a_colon() {
         for url in
             ["s3://b/p", "S3://b", "s3:/b/p", "gs://b", "https://h/p", "file:///a", "s3a://b"]
         {

@@ -23,9 +23,10 @@ const STATE_DIGITS: usize = 8;
 /// When empty initial members form a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapPolicy {
-    /// Once a majority of the initial members runs, and none has reached a member with data.
+    /// A new cluster forms once a majority of the initial members runs, provided that none of them
+    /// has reached a member with data.
     Majority,
-    /// Once all initial members have answered that they are empty.
+    /// A new cluster forms once all initial members have answered that they are empty.
     All,
     /// Never: an empty member only joins or rejoins.
     Never,
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn confirmation_may_include_a_checksum() {
+    fn force_confirmation_code_is_parsed_with_or_without_a_checksum() {
         let member = "1@000000c10057e41d".parse().expect("a member");
         assert_eq!(confirmation("1@000000c10057e41d"), Ok(ForceNewCluster::Confirmed(member)));
         let whole = confirmation("1@000000c10057e41d-000000ff");

@@ -54,7 +54,8 @@ pub(super) fn read(reader: &mut Reader, is_preferred: bool, joins: Option<bool>)
                         replica can only join a running cluster";
         reader.fault("RAFT_ROLE", expected);
     } else if is_replica == Some(true) && reader.is_set("RAFT_REPLACES") {
-        let expected = "no value at a replica: remove an old replica with `etcdctl member remove`";
+        let expected = "no value when RAFT_ROLE=replica: remove an old replica with \
+                        `etcdctl member remove`";
         reader.fault("RAFT_REPLACES", expected);
     }
     Some(Role {
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_needs_a_cluster_to_join() {
+    fn replica_role_is_rejected_unless_the_node_joins_an_existing_cluster() {
         assert!(role(&[JOINS[0], JOINS[1], REPLICA]).joins_as_replica);
         assert!(!role(&JOINS).joins_as_replica);
         fault(&[REPLICA], "RAFT_ROLE");
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_priority_overrides_preferred_leader() {
+    fn leader_priority_variable_overrides_the_preferred_leader_variable() {
         let (preferred, number) = (("RAFT_PREFERRED_LEADER", "true"), "RAFT_LEADER_PRIORITY");
         let priorities = [&[][..], &[preferred], &[(number, "1000")], &[preferred, (number, "0")]];
         assert_eq!(priorities.map(|pairs| role(pairs).priority), [1, 100, 1000, 0]);

@@ -106,7 +106,7 @@ fn clients(reader: &mut Reader) -> Option<Settings> {
     let has_ca = reader.is_set(CLIENTS.ca);
     match asked {
         Some(ClientAuth::None) if has_ca => {
-            let expected = "optional or required: RAFT_TLS_CA_FILE is there to verify clients";
+            let expected = "`optional` or `required`, because RAFT_TLS_CA_FILE is set";
             reader.fault(CLIENT_AUTH, expected);
         }
         Some(ClientAuth::Optional | ClientAuth::Required) if !has_ca => {
@@ -202,7 +202,7 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
         .map(|name| reader.raw(name).map(PathBuf::from));
     let is_self_signed = reader.get(names.self_signed, value::switch) == Some(true);
     if is_self_signed && (cert_file.is_some() || key_file.is_some()) {
-        reader.fault(names.self_signed, format!("either this or {} and its key", names.cert));
+        reader.fault(names.self_signed, format!("no value while {} or its key is set", names.cert));
     }
     let self_signed = is_self_signed.then(|| (NO_FILE.into(), NO_FILE.into()));
     let Some((cert_file, key_file)) = self_signed.or(cert_file.zip(key_file)) else {

@@ -44,8 +44,8 @@ pub struct Config {
     pub peer_listen: SocketAddr,
     /// Where the other members reach this one (`RAFT_PEER_ADVERTISE`).
     pub peer_advertise: HostPort,
-    /// The main listen address of the client port (`RAFT_CLIENT_LISTEN`). It uses TLS if any TCP
-    /// client address does.
+    /// The main listen address of the client port (`RAFT_CLIENT_LISTEN`). If both plain and TLS
+    /// addresses are listed, this is a TLS address.
     pub client_listen: SocketAddr,
     /// The other addresses in `RAFT_CLIENT_LISTEN`.
     pub more_client_listen: Vec<Endpoint<SocketAddr>>,
@@ -76,7 +76,7 @@ pub struct Config {
     pub restore: Option<PathBuf>,
     /// The number added to the backup's revision (`RAFT_RESTORE_BUMP_REVISION`).
     pub restore_bump_revision: u64,
-    /// etcd's data directory, which is imported once (`RAFT_ETCD_DATA_DIR`).
+    /// etcd's data directory (`RAFT_ETCD_DATA_DIR`). Its data are imported only once.
     pub etcd_data_dir: Option<PathBuf>,
     /// etcd's WAL directory, if it is outside etcd's data directory (`RAFT_ETCD_WAL_DIR`).
     pub etcd_wal_dir: Option<PathBuf>,
@@ -84,7 +84,8 @@ pub struct Config {
     pub force_new_cluster: Option<ForceNewCluster>,
     /// Where backups go, if they are made (`RAFT_BACKUP_*`).
     pub backups: Option<Backups>,
-    /// Part of the cluster id (`RAFT_CLUSTER_TOKEN`).
+    /// The token from which, together with the initial member ids, the cluster id is derived
+    /// (`RAFT_CLUSTER_TOKEN`).
     pub cluster_token: String,
     /// Milliseconds between a leader's heartbeats (`RAFT_HEARTBEAT_INTERVAL_MS`).
     pub heartbeat_interval_ms: u64,

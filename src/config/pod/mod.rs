@@ -13,7 +13,8 @@ const INITIAL_REPLICAS: &str = "RAFT_POD_INITIAL_REPLICAS";
 /// The pod of this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pod {
-    /// The directory that contains the data directory, and outlives it.
+    /// The root of the pod's volume. It contains the data directory, and remains when that
+    /// directory is replaced.
     pub(crate) volume: PathBuf,
     /// A hash of the pod's UID, to distinguish a restarted container from a new pod. Never 0.
     pub(crate) uid: u64,
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_needs_all_of_its_settings() {
+    fn pod_config_is_rejected_when_a_variable_is_missing_or_unsuitable() {
         for (name, value) in [
             (UID, ""),
             (INITIAL_REPLICAS, ""),
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_one_set_share_name_service_and_namespace() {
+    fn address_in_the_same_statefulset_is_recognised_by_name_service_and_namespace() {
         let own = read(&[]).unwrap().pod.unwrap().address;
         assert_eq!(own.sibling(10).unwrap().as_str(), "my-store-10.members.apps.svc:5001");
         assert_eq!(own.service("last"), "my-store-last.apps.svc");

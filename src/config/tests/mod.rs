@@ -1,4 +1,4 @@
-//! Valid and invalid configurations: the resulting values, and the errors.
+//! Tests the values that valid configurations produce, and the errors for invalid ones.
 
 mod spelling;
 
@@ -32,7 +32,7 @@ pub(super) fn fault(pairs: &[(&str, &str)], variable: &str) -> String {
 const THREE: (&str, &str) = ("RAFT_PEERS", "1=node1:5001,2=node2:5001,3=node3:5001");
 
 #[test]
-fn defaults_form_a_single_local_member() {
+fn default_config_describes_a_single_member_on_localhost() {
     let config = config(&[]);
     assert_eq!(config.node_id.get(), 1);
     assert_eq!(config.node_name, "node1");
@@ -60,7 +60,7 @@ fn defaults_form_a_single_local_member() {
 }
 
 #[test]
-fn limits_for_clients_are_as_documented_or_as_set() {
+fn client_limits_have_the_documented_defaults_unless_variables_override_them() {
     let documented = ClientLimits {
         connections: 65_536,
         connections_per_address: 32_768,
@@ -96,7 +96,7 @@ fn limits_for_clients_are_as_documented_or_as_set() {
 }
 
 #[test]
-fn container_member_derives_its_addresses() {
+fn member_listening_on_a_wildcard_address_advertises_its_host_from_the_peer_list() {
     let config = config(&[
         ("RAFT_NODE_ID", "2"),
         ("RAFT_PEERS", " 3=node3:5001, 1=node1:5001 ,2=node2:5001"),
@@ -121,7 +121,7 @@ fn container_member_derives_its_addresses() {
 }
 
 #[test]
-fn unspecified_listen_address_is_reached_at_loopback() {
+fn wildcard_listen_address_maps_to_loopback_for_local_clients() {
     for (listen, reached) in [
         ("0.0.0.0:2379", "127.0.0.1:2379"),
         ("[::]:2379", "[::1]:2379"),
@@ -134,7 +134,7 @@ fn unspecified_listen_address_is_reached_at_loopback() {
 }
 
 #[test]
-fn list_of_other_members_includes_peer_override_and_join_addresses() {
+fn other_members_are_collected_from_the_peers_overrides_and_join_variables() {
     let others = |config: Config| -> Vec<String> {
         config.other_members().iter().map(ToString::to_string).collect()
     };
@@ -177,7 +177,7 @@ fn token_and_name_stay_verbatim_when_they_look_like_numbers() {
 }
 
 #[test]
-fn empty_value_counts_as_unset() {
+fn variable_with_an_empty_value_counts_as_unset() {
     let with_empty: Vec<(&str, &str)> =
         VARIABLES.iter().map(|variable| (variable.name, "")).chain([("RAFT_TYPO", "")]).collect();
     assert_eq!(config(&with_empty), config(&[]));
@@ -201,7 +201,7 @@ fn all_configuration_errors_are_reported_at_once() {
 }
 
 #[test]
-fn invalid_values_are_rejected() {
+fn invalid_values_of_config_variables_are_rejected() {
     for (name, value) in [
         ("RAFT_NODE_ID", "-1"),
         ("RAFT_NODE_ID", "+1"),
@@ -263,7 +263,7 @@ fn invalid_values_are_rejected() {
 }
 
 #[test]
-fn tracing_needs_a_collector() {
+fn trace_sampling_rate_is_rejected_without_a_collector_address() {
     let address = ("RAFT_TRACING_ADDRESS", "collector:4317");
     let samples = ("RAFT_TRACING_SAMPLES_PER_MILLION", "1000000");
     assert_eq!(config(&[]).traces, None);
@@ -278,7 +278,7 @@ fn tracing_needs_a_collector() {
 }
 
 #[test]
-fn tls_files_must_be_complete() {
+fn tls_config_is_rejected_when_a_required_certificate_key_or_ca_is_unset() {
     let cert = ("RAFT_TLS_CERT_FILE", "/etc/cert.pem");
     let key = ("RAFT_TLS_KEY_FILE", "/etc/key.pem");
     let ca = ("RAFT_TLS_CA_FILE", "/etc/ca.pem");
@@ -303,7 +303,7 @@ fn tls_files_must_be_complete() {
 }
 
 #[test]
-fn client_addresses_are_lists_with_or_without_tls() {
+fn client_address_list_may_mix_plain_and_tls_addresses() {
     let tls = ("RAFT_TLS_SELF_SIGNED", "true");
     let listen = ("RAFT_CLIENT_LISTEN", "http://127.0.0.1:1, 10.0.0.1:1");
     let mixed = config(&[tls, listen, ("RAFT_CLIENT_ADVERTISE", "http://a:1,b:1,https://c:1")]);
@@ -335,7 +335,7 @@ fn contradictory_tls_options_are_rejected() {
 }
 
 #[test]
-fn boundary_values_are_accepted() {
+fn variables_accept_values_at_the_limits_of_their_ranges() {
     for (name, value) in [
         ("RAFT_NODE_ID", "18446744073709551615"),
         ("RAFT_PEER_LISTEN", "[::1]:65535"),
@@ -380,7 +380,7 @@ fn invalid_peer_lists_are_rejected() {
 }
 
 #[test]
-fn joining_needs_an_id_and_an_address() {
+fn config_of_a_joining_node_requires_a_node_id_and_a_peer_address() {
     const JOIN: (&str, &str) = ("RAFT_JOIN", "node1:5001, node2:5001");
     const ID: (&str, &str) = ("RAFT_NODE_ID", "4");
     let joins = config(&[JOIN, ID, ("RAFT_REPLACES", "1")]);
@@ -397,7 +397,7 @@ fn joining_needs_an_id_and_an_address() {
 }
 
 #[test]
-fn node_is_an_initial_member_despite_raft_join_when_raft_peers_lists_it() {
+fn node_in_the_peer_list_is_an_initial_member_even_when_join_addresses_are_set() {
     const JOIN: (&str, &str) = ("RAFT_JOIN", "node1:5001,node2:5001");
     let first = config(&[THREE, JOIN, ("RAFT_NODE_ID", "2")]);
     assert_eq!((first.peers.len(), first.join.len()), (3, 2));
@@ -409,13 +409,13 @@ fn node_is_an_initial_member_despite_raft_join_when_raft_peers_lists_it() {
 }
 
 #[test]
-fn error_marks_a_conflicting_default_value_as_the_default() {
+fn config_error_says_when_the_conflicting_value_is_a_default() {
     let line = fault(&[("RAFT_HEARTBEAT_INTERVAL_MS", "500")], "RAFT_ELECTION_TIMEOUT_MIN_MS");
     assert!(line.contains(r#"="150" (the default): expected at least 1000"#), "{line}");
 }
 
 #[test]
-fn defaults_follow_the_memory_limit() {
+fn default_quota_and_memory_budgets_shrink_under_a_low_memory_limit() {
     let under = |limit: u64, pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().map(|(name, value)| (name.into(), value.into()));
         NodeConfig::read(pairs, Some(limit)).unwrap_or_else(|faults| panic!("{faults}")).view()
@@ -474,14 +474,14 @@ fn error_message_truncates_a_long_value() {
 
 /// Data directories store the cluster id. If it changed, existing directories would be refused.
 #[test]
-fn cluster_id_is_stable() {
+fn derived_cluster_id_does_not_change_between_releases() {
     assert_eq!(config(&[THREE]).cluster_id(), 0x9cfd_5727_218b_6704);
     assert_eq!(config(&[]).cluster_id(), 0x7d38_a937_df40_ddea);
 }
 
 /// Data directories store the derived id, so the expected value must never change.
 #[test]
-fn automatic_id_follows_from_the_name() {
+fn automatic_node_id_is_a_fixed_hash_of_the_node_name() {
     let auto = ("RAFT_NODE_ID", "auto");
     let config = config(&[auto, ("RAFT_NODE_NAME", "default")]);
     assert_eq!((config.node_id.get(), config.node_id_is_auto), (0x3e03_9001_4323, true));
@@ -489,7 +489,7 @@ fn automatic_id_follows_from_the_name() {
 }
 
 #[test]
-fn cluster_id_depends_only_on_token_and_ids() {
+fn cluster_id_is_derived_only_from_the_cluster_token_and_the_member_ids() {
     let first = config(&[THREE]);
     let second = config(&[
         ("RAFT_NODE_ID", "2"),

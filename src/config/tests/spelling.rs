@@ -1,4 +1,5 @@
-//! Values as people type them, with the quotes and whitespace that files and shells add.
+//! Tests the parsing of values as people type them, with the quotes and whitespace that files and
+//! shells add.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +31,7 @@ fn only_warning(pairs: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn alternative_spellings_equal_the_plain_form() {
+fn alternative_spellings_of_a_value_parse_to_the_same_config() {
     for (name, plain, spellings) in [
         ("CLIENT_LISTEN", "127.0.0.1:7", &["localhost:7", "http://LocalHost:7/"][..]),
         ("CLIENT_LISTEN", "0.0.0.0:2379", &[":2379", "http://0.0.0.0:2379", "HTTP://:2379,"]),
@@ -81,7 +82,7 @@ fn alternative_spellings_equal_the_plain_form() {
 }
 
 #[test]
-fn blanks_line_ends_and_quotes_are_dropped_from_every_variable() {
+fn surrounding_whitespace_and_quotes_are_stripped_from_variable_values() {
     let quotable = VARIABLES.iter().filter(|variable| !matches!(variable.kind, Kind::Literal));
     let defaults = quotable.filter_map(|variable| Some((variable.name, variable.fixed?)));
     let pairs: Vec<_> = defaults.chain(ALL.split(' ').filter_map(|p| p.split_once('='))).collect();
@@ -94,7 +95,7 @@ fn blanks_line_ends_and_quotes_are_dropped_from_every_variable() {
 }
 
 #[test]
-fn error_for_an_ambiguous_value_explains_the_cause() {
+fn config_error_explains_why_an_ambiguous_value_is_rejected() {
     for (name, value, cause) in [
         ("RAFT_QUOTA_BYTES", "1,5GiB", "a comma may be"),
         ("RAFT_QUOTA_BYTES", "2", "this is 2 bytes"),
@@ -125,7 +126,7 @@ fn default_maximum_election_timeout_is_derived_from_the_minimum() {
 }
 
 #[test]
-fn quotes_stay_in_a_token_with_a_warning() {
+fn quoted_cluster_token_keeps_its_quotes_and_causes_a_warning() {
     let quoted = [("RAFT_CLUSTER_TOKEN", "\"prod\"")];
     assert_eq!(config(&quoted).cluster_token, "\"prod\"");
     assert!(only_warning(&quoted).starts_with("RAFT_CLUSTER_TOKEN"));
@@ -134,7 +135,7 @@ fn quotes_stay_in_a_token_with_a_warning() {
 }
 
 #[test]
-fn tilde_is_refused_in_every_path() {
+fn every_path_variable_rejects_a_leading_tilde() {
     let paths = ALL.split(' ').filter_map(|pair| Some(pair.split_once("=/no/")?.0));
     for name in paths {
         for value in ["~/no/such", "~", "\"~/no/such\""] {
@@ -147,7 +148,7 @@ fn tilde_is_refused_in_every_path() {
 }
 
 #[test]
-fn existing_path_keeps_its_exact_name() {
+fn path_variable_is_not_trimmed_when_the_untrimmed_directory_has_files() {
     let root = tempfile::tempdir().expect("a directory");
     let exact = root.path().join("data\r");
     let pairs = [("RAFT_DATA_DIR", exact.to_str().expect("text"))];
@@ -159,7 +160,7 @@ fn existing_path_keeps_its_exact_name() {
 }
 
 #[test]
-fn etcd_variables_are_reported_without_their_values() {
+fn warning_about_ignored_etcd_variables_omits_their_values() {
     let others = [
         ("ETCDCTL_API", "3"),
         ("ETCD", "/usr/bin/etcd"),
@@ -177,14 +178,14 @@ fn etcd_variables_are_reported_without_their_values() {
 }
 
 #[test]
-fn misspelt_prefix_gets_a_warning() {
+fn variable_name_with_a_malformed_raft_prefix_causes_a_warning() {
     for name in ["raft_node_id", "\u{feff}RAFT_NODE_ID", " RAFT_NODE_ID"] {
         assert!(only_warning(&[(name, "2")]).ends_with("the variable is RAFT_NODE_ID"));
     }
 }
 
 #[test]
-fn raft_log_overrides_rust_log() {
+fn raft_log_variable_overrides_the_rust_log_variable() {
     let logs = |pairs: &[(&str, &str)], level: Level| {
         let filter: Targets = config(pairs).log_filter.parse().expect("it is checked");
         filter.would_enable("raft_node::raft", &level)
