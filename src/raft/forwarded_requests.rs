@@ -24,8 +24,8 @@ pub struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    /// An empty record for use after a restart. It is marked incomplete, because this member may
-    /// have handled forwarded requests as leader of the same term before the restart.
+    /// An empty record of forwarded requests, for use after a restart. It is marked incomplete,
+    /// because this member may have handled such requests in the same term before it restarted.
     ///
     /// Example: leader 1 commits a proposal from member 2, restarts as a follower, and receives a
     /// duplicate. A refusal would wrongly promise member 2 that the proposal had no effect.
@@ -54,7 +54,8 @@ impl ForwardedRequests {
         self.changes.remove(&origin);
     }
 
-    /// Records a membership change request. Returns true only if it cannot be a duplicate.
+    /// Records a forwarded membership change request. Returns true if the request is certainly new,
+    /// and false if it might be a duplicate.
     pub fn is_fresh_change(&mut self, id: RequestId) -> bool {
         let highest = self.changes.entry(id.origin).or_insert(0);
         let fresh = self.complete && id.sequence > *highest;

@@ -29,7 +29,7 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// The entry before which the state machine has halted.
+    /// The index of the entry that the state machine cannot apply, if it has halted.
     pub fn halted_before(&self) -> Option<Index> {
         self.halt.map(|halt| halt.before)
     }

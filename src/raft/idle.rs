@@ -1,8 +1,8 @@
-//! How long a member can sleep.
+//! Computes how many ticks an idle member can sleep.
 //!
 //! Between two heartbeats, most ticks only increase counters. The caller needs no timer for these:
-//! it can pass them to the core together, before the next event. The result is deliberately rough:
-//! while anything is in progress, it is zero.
+//! it can pass them to the core together, before the next event. The computation is deliberately
+//! rough: a member with any work in progress may skip no ticks.
 
 use super::node::RaftNode;
 use super::replication::progress::{Progress, ProgressState};
@@ -44,8 +44,8 @@ impl RaftNode {
         if is_idle { to_heartbeat.min(to_silence).saturating_sub(1) } else { 0 }
     }
 
-    /// Whether there is nothing to send to a follower: it was sent all entries and the commit
-    /// index, or it has not answered the last probe.
+    /// Whether the leader has nothing to send to a follower. That is so if all entries and the
+    /// commit index were already sent, or if the leader is waiting for the reply to a probe.
     fn is_peer_idle(&self, progress: &Progress) -> bool {
         match progress.state() {
             ProgressState::Replicate(_) => {

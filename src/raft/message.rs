@@ -28,7 +28,7 @@ pub enum Body {
     RequestVote {
         /// The candidate's last entry (§5.4.1).
         last: EntryId,
-        /// A pre-vote, which changes no state.
+        /// Whether this requests a pre-vote, which changes no state at the receiver.
         pre_vote: bool,
         /// Whether the leader ordered this campaign (thesis §3.10). Members then consider the
         /// request despite a live leader, provided that a heartbeat named the candidate as the

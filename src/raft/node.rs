@@ -90,19 +90,21 @@ pub struct Standing {
     pub(super) rest_ticks: u32,
 }
 
-/// The state machine has halted (see `halt`).
+/// The state of a member whose state machine has stopped at an entry that it cannot apply (see
+/// `halt`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Halt {
     /// The index of the entry that the state machine cannot apply.
     pub(super) before: Index,
-    /// Campaigns that were skipped since the last message of a leader.
+    /// How many campaigns this member has skipped because its state machine is halted. A message
+    /// from a leader resets the count.
     pub(super) campaigns_skipped: u32,
 }
 
 /// Tracks the batches sent to the disk, to tell whether the present term and vote are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DiskCursor {
-    /// The latest batch that was given to the caller to write.
+    /// The latest disk write batch that was handed to the caller.
     pub(super) issued: PersistSeq,
     /// The latest disk write batch that is durable.
     pub(super) done: PersistSeq,
@@ -257,7 +259,8 @@ impl RaftNode {
         self.reached.insert(peer, address);
     }
 
-    /// Returns everything that is to be done. See [`Ready`] for the order.
+    /// Returns the pending work for the caller, such as messages to send and entries to write. See
+    /// [`Ready`] for the order in which to do it.
     pub fn ready(&mut self) -> Ready {
         self.start_read_round();
         self.replicate();

@@ -111,7 +111,7 @@ pub enum Cause {
     ElectionTimeout,
     /// The connection to the leader broke.
     ConnectionLost,
-    /// An earlier pre-vote or campaign was not won.
+    /// This member did not win its previous pre-vote or election.
     NotElected,
     /// The caller requested a campaign.
     Requested,

@@ -28,8 +28,8 @@ pub enum ClaimCheck {
     /// The claimed id is not known here, so the claim cannot be checked. The Raft core decides
     /// which of the peer's messages to accept.
     Unknown,
-    /// The claimed id belongs to a member, but the peer's data directory is not recorded here, and
-    /// nothing else proves the peer's identity.
+    /// The peer claims a member's id, but the claim cannot be verified. No data directory is
+    /// recorded for that member, and the peer has no other proof of its identity.
     Unproven,
     /// A different data directory is recorded for the claimed member.
     Other,
@@ -58,7 +58,7 @@ pub enum PeerRejection {
     ClusterLeft,
     /// The cluster has recorded a different data directory for this member id.
     OtherDirectory,
-    /// The member's directory is empty, but the cluster has held data since it got its current
-    /// cluster id. So the member has lost its data.
+    /// The member has lost its data: its data directory is empty, although the cluster has already
+    /// stored data under its current cluster id.
     ClusterHasData,
 }

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn tally_is_won_lost_or_pending() {
+    fn vote_tally_stays_open_until_a_quorum_is_reached_or_impossible() {
         const Y: Option<bool> = Some(true);
         const N: Option<bool> = Some(false);
         const O: Option<bool> = None;

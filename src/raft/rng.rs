@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn random_sequence_depends_only_on_seed_and_salt() {
+    fn random_generator_repeats_its_sequence_for_the_same_seed_and_salt() {
         let stream = |seed, salt| {
             let mut rng = Rng::new(seed, salt);
             [rng.draw(), rng.draw(), rng.draw()]

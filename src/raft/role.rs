@@ -1,5 +1,5 @@
-//! The roles (§5.2), each with the state that exists in it alone. What a member does in a role is
-//! in `follower`, `election` and `replication`.
+//! The Raft roles (§5.2), and the state that is specific to each. The behaviour of the roles is in
+//! `follower`, `election` and `replication`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub enum RoleState {
 }
 
 impl RoleState {
-    /// The state of a leader, if this is one.
+    /// The leader state, or `None` if this member has another role.
     pub fn leader(&self) -> Option<&Leader> {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
@@ -32,7 +32,7 @@ impl RoleState {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    /// The state of a follower, if this is one.
+    /// The follower state, or `None` if this member has another role.
     pub fn follower(&self) -> Option<&Follower> {
         if let Self::Follower(follower) = self { Some(follower) } else { None }
     }
@@ -131,7 +131,8 @@ impl Follower {
         self.reachable_leader().is_some() && self.elapsed_ticks < ticks
     }
 
-    /// Delays a scheduled early pre-vote until `ticks` have passed, to give another candidate time.
+    /// If a pre-vote is scheduled ahead of the election timeout, delays it until at least `ticks`
+    /// from now. This gives another candidate time to win.
     pub fn defer_campaign(&mut self, ticks: u32) {
         self.campaign_in_ticks = self.campaign_in_ticks.map(|due| due.max(ticks + 1));
     }

@@ -41,7 +41,8 @@ pub(super) const TERM_STEP_MAX: u64 = 1 << 36;
 /// eight years of writes at a million entries per second.
 const INDEX_STEP_MAX: u64 = 1 << 48;
 
-/// Maximum number of senders that are accepted only because another member listed them.
+/// Maximum number of member ids to remember from peers' member lists, in addition to the ids known
+/// locally.
 const CONFIRMED_MAX: usize = 256;
 
 impl RaftNode {

@@ -18,7 +18,8 @@ pub const NUMBER_MAX: u64 = 1 << 62;
 pub struct NodeId(NonZeroU64);
 
 impl NodeId {
-    /// The id `raw`, unless it is zero, which stands for no member on the wire and on disk.
+    /// Converts `raw` to a member id. Returns `None` for zero, which means "no member" on the wire
+    /// and on disk.
     pub const fn new(raw: u64) -> Option<Self> {
         match NonZeroU64::new(raw) {
             Some(id) => Some(Self(id)),

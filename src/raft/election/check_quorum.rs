@@ -28,7 +28,8 @@ impl RaftNode {
         true
     }
 
-    /// Records which voters were silent for `ticks`.
+    /// Emits a `QuorumLost` notice that lists the voters that have been silent for at least
+    /// `ticks`.
     fn note_quorum_lost(&mut self, ticks: u32) {
         let Some(leader) = self.role.leader() else { return };
         let is_silent = |voter: &NodeId| {

@@ -32,8 +32,8 @@ use crate::raft::types::NodeId;
 /// configured timeouts.
 pub const STRETCH_PERCENT_MAX: u32 = 800;
 
-/// How long a leader may stay silent and still count as slow rather than failed, if it is heard
-/// from again. The unit is the longest configured election timeout.
+/// A silent leader counts as slow rather than failed if it sends a message again within this many
+/// maximum election timeouts (as configured).
 const SUSPECT_TIMEOUTS: u32 = 4;
 
 /// The number of fixed-point units in one tick. Heartbeat delays are stored in these units, so that
@@ -44,7 +44,7 @@ const DECAY_SHIFT: u32 = 12;
 /// The recent delays of heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Detector {
-    /// The longest recent delay beyond the heartbeat interval, in `1 / PER_TICK` ticks.
+    /// The longest time by which a recent heartbeat was late. `PER_TICK` units equal one tick.
     longest: u64,
     /// The second longest recent heartbeat delay. It determines how much the election timeouts are
     /// lengthened.
@@ -101,8 +101,8 @@ impl Detector {
         }
     }
 
-    /// Stops tracking `peer` as a suspect because its connection broke. Its silence was a real
-    /// failure, and must not stretch the timeouts.
+    /// Records that the connection to `peer` broke. If `peer` was a silent leader, it has really
+    /// failed and was not just slow, so its silence must not lengthen the election timeouts.
     pub fn lost(&mut self, peer: NodeId) {
         self.suspect.take_if(|suspect| suspect.leader == peer);
     }
@@ -130,7 +130,8 @@ impl Detector {
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { longest, second, suspect } = self;
         let suspect = suspect.as_ref();
-        // Skip the detector if ticks are ignored, since it affects only the length of timeouts.
+        // The failure detector affects only the length of timeouts, so encode it only if the model
+        // checker tracks ticks.
         if out.counts_ticks() {
             out.number(*longest);
             out.number(*second);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn election_timeout_increase_is_capped_and_temporary() {
+    fn lengthened_election_timeout_decays_back_to_its_configured_value() {
         let mut detector = Detector::default();
         detector.observe(u32::MAX, &config());
         detector.observe(u32::MAX, &config());

@@ -45,8 +45,8 @@ const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
 /// Maximum number of doublings of a candidate's timeout, while elections get no reply.
 const ELECTION_DOUBLINGS_MAX: u32 = 4;
 
-/// The number of disk syncs at a voter for which a candidate's timeout leaves time: one for the
-/// term and one for the vote.
+/// A candidate's election timeout allows for this many disk syncs at each voter: one for the term
+/// and one for the vote.
 const VOTER_SYNCS: u32 = 2;
 
 /// A candidate extends its election timeout according to how long its own disk sync took. This
@@ -219,8 +219,8 @@ impl RaftNode {
         self.rng.between(self.config.election_ticks_min, self.config.election_ticks_max)
     }
 
-    /// The shortest election timeout in force: candidates are refused for this long after the last
-    /// message of a leader.
+    /// The current minimum election timeout, including any increase by the failure detector. This
+    /// member refuses candidates for this long after a leader's last message.
     pub fn election_ticks_min(&self) -> u32 {
         self.detector.stretched(self.config.election_ticks_min, &self.config)
     }
@@ -453,7 +453,8 @@ impl RaftNode {
         }
     }
 
-    /// The members whose answer in the current campaign equals `granted`.
+    /// The members that granted their vote in the current campaign or, if `granted` is false, those
+    /// that refused it.
     fn answered(&self, granted: bool) -> Vec<NodeId> {
         let votes = self.role.candidacy().into_iter().flat_map(|candidacy| &candidacy.votes);
         votes.filter(|(_, vote)| **vote == granted).map(|(id, _)| *id).collect()

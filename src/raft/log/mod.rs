@@ -49,7 +49,8 @@ pub struct Log {
     applied: Index,
     /// The total size of the entries beyond `applied`.
     unapplied_bytes: usize,
-    /// Sizes of the entries that the state machine is applying: between `applied` and `applying`.
+    /// The total size of the entries that the state machine is applying, which are those after
+    /// `applied` up to `applying`.
     applying_bytes: usize,
 }
 
@@ -277,7 +278,7 @@ impl Log {
     /// Takes the next committed and durable entries for the state machine. Returns none while it
     /// still has `bytes_max` bytes to apply.
     pub fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
-        // A snapshot goes into the state machine before anything that follows it.
+        // The state machine must load a received snapshot before it gets any later entry.
         if self.applied < self.base.index || self.applying_bytes >= bytes_max {
             return Vec::new();
         }
@@ -353,7 +354,7 @@ impl Log {
         (at < self.entries.len()).then_some(at)
     }
 
-    /// Sizes of the entries in memory after `from`, up to and including `upto`.
+    /// The total size of the in-memory entries after `from`, up to and including `upto`.
     fn bytes_between(&self, from: Index, upto: Index) -> usize {
         let first = from.max(self.base.index).next();
         let (Some(first), Some(last)) = (self.position(first), self.position(upto)) else {

@@ -1,4 +1,5 @@
-//! The cursors of the log, case by case. The random runs of `testing` cover their combinations.
+//! Tests of the in-memory log and its persisted, committed and applied indexes. The randomised
+//! tests in `testing` cover combinations of these cases.
 
 use super::*;
 use crate::raft::types::Payload;
@@ -22,7 +23,7 @@ fn begin(log: &mut Log, seq: u64) -> Vec<EntryId> {
 }
 
 #[test]
-fn conflict_hint_skips_whole_terms() {
+fn conflict_hint_for_a_rejected_append_skips_whole_terms() {
     let log = log(&[1, 1, 4, 4, 5, 5, 6]);
     // Each row: an entry of another log, and the last entry that the two logs could share.
     let table = [
@@ -43,7 +44,7 @@ fn conflict_hint_skips_whole_terms() {
 }
 
 #[test]
-fn matching_entries_are_counted_up_to_a_conflict() {
+fn log_counts_incoming_entries_as_already_stored_until_the_first_conflict() {
     let log = log(&[1, 1, 2]);
     assert_eq!(log.count_held(&[entry(2, 1), entry(3, 2), entry(4, 2)]), 2);
     assert_eq!(log.count_held(&[entry(2, 1), entry(3, 3)]), 1);
@@ -51,7 +52,7 @@ fn matching_entries_are_counted_up_to_a_conflict() {
 }
 
 #[test]
-fn compacted_entries_give_no_conflict_hint() {
+fn log_returns_a_zero_conflict_hint_when_only_compacted_entries_could_match() {
     let log = Log::new(id(5, 3), vec![entry(6, 4)], Index(5), Index(5));
     assert_eq!(log.highest_possible(id(6, 4)), id(6, 4));
     assert_eq!(log.highest_possible(id(6, 3)), id(5, 3));
@@ -107,7 +108,7 @@ fn entries_beyond_the_size_limit_go_into_the_next_disk_batch() {
 }
 
 #[test]
-fn snapshot_counts_as_durable_only_once_its_batch_is_written() {
+fn log_counts_a_received_snapshot_as_durable_only_after_its_disk_write() {
     let mut log = log(&[1, 1]);
     (3..=9).for_each(|index| log.append(entry(index, 1)));
     begin(&mut log, 1);
@@ -128,7 +129,7 @@ fn snapshot_counts_as_durable_only_once_its_batch_is_written() {
 }
 
 #[test]
-fn only_committed_durable_entries_are_applied_within_the_limit() {
+fn log_releases_committed_entries_for_apply_only_once_they_are_durable() {
     let mut log = log(&[1, 1, 1, 1]);
     let size = entry(1, 1).size_bytes();
     log.append(entry(5, 1));
@@ -147,7 +148,7 @@ fn only_committed_durable_entries_are_applied_within_the_limit() {
 }
 
 #[test]
-fn compaction_drops_applied_entries() {
+fn log_compaction_discards_applied_entries() {
     let mut log = log(&[1, 1, 2, 2]);
     log.commit_to(Index(3));
     log.take_committed(1000);

@@ -106,7 +106,7 @@ pub enum ChangeError {
     /// The leader is new, and has not committed an entry of its own term yet.
     #[error("the leader has not committed anything in its term yet: retry shortly")]
     LeaderNotReady,
-    /// The id, or the address, belongs to a member.
+    /// An existing member already has this id or address.
     #[error("a member has this id or address: choose another, or remove that member first")]
     Exists,
     /// The id belonged to a member that was removed.
@@ -122,7 +122,7 @@ pub enum ChangeError {
     #[error("the learner has not caught up")]
     NotCaughtUp,
     /// The reachable voters would not form a quorum.
-    #[error("the reachable voters would not form a quorum")]
+    #[error("the reachable voters would not form a quorum after this membership change")]
     NoQuorum,
     /// The data directory that was reported lost is still in use.
     #[error("the member is in touch with the leader, so its data directory cannot count as lost")]
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn rejoined_voter_keeps_its_vote_until_its_removal_completes() {
+    fn joint_configuration_keeps_the_data_directory_id_of_an_outgoing_voter() {
         let config =
             Configuration { directories: [(id(3), DirectoryId::new(1, 7))].into(), ..three() };
         let target = config.changed(&[Change::Remove(id(3))]).expect("a member");
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn member_replacement_adds_and_removes_a_voter_in_one_step() {
+    fn promoting_a_replacement_member_also_removes_the_voter_that_it_replaces() {
         let role = TargetRole::Voter { replaces: Some(id(1)) };
         let learning = three().changed(&[add(4, role)]).expect("below the limit");
         assert!(learning.voters.contains(&id(1)), "1 stays a voter until 4 is promoted");
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn published_attributes_are_stored_until_the_member_is_removed() {
+    fn configuration_keeps_a_members_name_and_client_address_until_its_removal() {
         let attributes = Attributes { name: "two".to_owned(), client_addr: "two:2379".to_owned() };
         let publish = |raw| Change::Publish { id: id(raw), attributes: attributes.clone() };
         let published = three().changed(&[publish(2)]).expect("a member");
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_id_stays_removed_after_many_changes() {
+    fn removed_member_id_cannot_be_reused_even_after_many_membership_changes() {
         let last = 4 + 2 * REMOVED_MAX as u64;
         let replaced = (4..last).fold(three(), |config, raw| {
             let added = config.changed(&[add(raw, TargetRole::Learner)]).expect("below the limit");
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn members_rejoin_a_forced_cluster_only_with_new_directories() {
+    fn members_need_new_data_directories_to_rejoin_after_a_new_cluster_is_forced() {
         let again = DirectoryId::new(4, 8);
         let config = Configuration { directories: [(id(3), again)].into(), ..three() };
         let alone = config.alone(id(1));
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_changes_are_refused() {
+    fn invalid_membership_changes_are_refused() {
         let with_learner =
             three().changed(&[add(4, TargetRole::Learner)]).expect("below the limit");
         let moved = Change::UpdateAddress { id: id(2), address: "node4:5001".to_owned() };

@@ -59,7 +59,8 @@ impl Membership {
         self.current().is_member(id)
     }
 
-    /// Whether `id` is a member in any of the configurations.
+    /// Whether `id` is a member in the current configuration, or in an earlier one that is still in
+    /// memory.
     pub fn has_named(&self, id: NodeId) -> bool {
         self.base.is_member(id) || self.changes.iter().any(|(_, config)| config.is_member(id))
     }
@@ -88,7 +89,8 @@ impl Membership {
         }
     }
 
-    /// Makes the configuration as of `upto` the base, when the log is compacted up to there.
+    /// Drops the configuration entries up to `upto` when the log is compacted. The newest of them
+    /// becomes `base`, the configuration at the start of the log.
     pub fn compact(&mut self, upto: Index) {
         while self.changes.front().is_some_and(|(index, _)| *index <= upto) {
             let (_, config) = self.changes.pop_front().expect("the queue is not empty");
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn current_configuration_survives_compaction_until_a_snapshot_replaces_it() {
+    fn membership_is_preserved_when_its_log_entry_is_compacted() {
         let mut membership = Membership::new(voters(&[1]));
         membership.append(&entry(2, config(&[1, 2])));
         membership.append(&entry(4, config(&[1, 2, 3])));

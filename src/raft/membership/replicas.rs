@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_keeps_its_role_until_it_is_promoted() {
+    fn member_stays_a_read_replica_until_it_is_promoted_to_voter() {
         let publish = |attributes| [Change::Publish { id: id(2), attributes }];
         let added = with_replicas(1).expect("below the limit");
         assert!(added.is_replica(id(2)) && added.published(id(2)).is_none());
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_limit_is_sixteen_and_does_not_count_other_learners() {
+    fn limit_of_sixteen_read_replicas_excludes_ordinary_learners() {
         assert_eq!(with_replicas(17), Err(ChangeError::TooMany));
         let learner = Change::Add { id: id(99), address: "a:1".into(), role: TargetRole::Learner };
         let publish = |raw| Change::Publish { id: id(raw), attributes: named() };
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn forcing_a_cluster_from_a_replica_promotes_no_other_replica() {
+    fn other_read_replicas_stay_learners_when_a_replica_forces_a_new_cluster() {
         let mut config = with_replicas(2).expect("below the limit");
         // Give voter 1 a name that still ends in the replica marker. An earlier release leaves the
         // marker in place when it promotes a replica.

@@ -13,7 +13,7 @@ use crate::raft::types::{Entry, EntryId, Index, NodeId};
 use crate::testpoints::{Mark, mark, mutate};
 
 impl RaftNode {
-    /// Follows `leader`, or none yet, in the present term.
+    /// Becomes a follower in the current term. `leader` is `None` if no leader is known yet.
     pub(crate) fn become_follower(&mut self, leader: Option<NodeId>) {
         let timeout_ticks = self.draw_election_timeout();
         let follower = Follower::new(leader, timeout_ticks, self.log.persisted());
@@ -82,8 +82,9 @@ impl RaftNode {
     }
 
     /// Whether an empty append after `prev` only raises the commit index, and so needs no reply.
-    /// Mistaking a probe for such an append is harmless. The leader resends the probe after a
-    /// heartbeat, and a copy that does not raise the commit index is answered.
+    ///
+    /// A probe can be mistaken for such an append, which is harmless. The leader resends the probe
+    /// after a heartbeat. The resent probe no longer raises the commit index, so it gets a reply.
     fn is_commit_notice(&self, prev: Index, commit: Index) -> bool {
         let is_acknowledged =
             self.role.follower().is_some_and(|follower| follower.confirmed >= prev);
@@ -222,8 +223,7 @@ impl RaftNode {
         let Some(follower) = self.role.follower_mut() else { return };
         let lost_reads = follower.reads.tick(read_ticks_max);
         // While no leader is known, pause the election timer until term and vote are on disk. This
-        // member's vote is sent only after that write, so the candidate cannot have acted on it
-        // yet.
+        // member sends its vote only after that write, and the candidate needs time to win with it.
         if is_syncing && follower.leader.is_none() {
             return self.refuse_reads(lost_reads, Refusal::NotLeader);
         }

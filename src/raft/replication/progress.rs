@@ -205,8 +205,9 @@ impl Progress {
                 true
             }
             ProgressState::Probe { unanswered } => {
-                // The rejection must refer to the current probe: to the entry before it, or to its
-                // last entry.
+                // Ignore a rejection that does not belong to the current probe. It belongs to the
+                // probe if `prev` is the entry just before the probe's entries, or the last of
+                // them.
                 let is_current = prev.next() == self.next || *unanswered == Some(prev);
                 if !is_current || prev <= self.matched {
                     return false;
@@ -333,7 +334,8 @@ impl Progress {
         out.tick_count(*ticks);
         out.flag(*kept_up);
         out.flag(*loss_checked);
-        // Encode the snapshot backoff even if ticks are ignored, since a leader's tick can end it.
+        // Always encode the snapshot backoff. Even when the model checker ignores other tick
+        // counters, it still ticks the leader, which can end the backoff.
         out.number(u64::from(*snapshot_failures));
         out.number(u64::from(*snapshot_rest_ticks));
         match state {
@@ -383,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_rejections_change_nothing() {
+    fn stale_append_rejection_leaves_the_follower_progress_unchanged() {
         let mut progress = replicating(5);
         progress.sent(Index(9), 10);
         let before = progress.clone();
@@ -417,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn probe_is_resent_when_the_follower_lacks_its_last_entry() {
+    fn leader_probes_again_when_the_follower_lacks_the_last_entry_of_a_probe() {
         let mut progress = Progress::new(Index(5));
         progress.sent(Index(9), 10);
         assert!(!progress.reject(Index(7), Index(2)), "entry 7 is not a boundary of the probe");
@@ -443,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn replication_resumes_once_the_follower_needs_no_compacted_entries() {
+    fn leader_stops_waiting_for_a_snapshot_once_the_follower_can_catch_up_from_the_log() {
         let mut progress = Progress::new(Index(1));
         progress.await_snapshot();
         assert!(!progress.reject(Index(0), Index(0)));
@@ -455,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn rejection_of_an_acknowledged_entry_is_honoured_after_a_reconnect() {
+    fn leader_resends_acknowledged_entries_that_a_reconnected_follower_has_lost() {
         // A follower that returns with an empty disk rejects entries that it once acknowledged. If
         // the leader ignored that as stale, the follower would never catch up.
         let mut progress = Progress::new(Index(1));

@@ -112,7 +112,7 @@ impl RaftNode {
         None
     }
 
-    /// The next entry of the log, in this term.
+    /// Builds an entry with `payload`, the next free log index and the current term.
     pub(crate) fn next_entry(&self, payload: Payload) -> Entry {
         Entry { id: EntryId { term: self.term, index: self.log.last().index.next() }, payload }
     }

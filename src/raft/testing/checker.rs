@@ -17,7 +17,7 @@ pub struct Checker {
     committed: Committed,
     written: Written,
     requests: Requests,
-    /// Each member's watermarks since its last start.
+    /// The highest term and log indexes that each member has reached since its last start.
     watermarks: BTreeMap<NodeId, Watermarks>,
     /// The configuration committed last.
     configuration: Option<Configuration>,
@@ -41,7 +41,7 @@ impl Checker {
         self.check_log(&members[at]);
     }
 
-    /// Resets the watermarks of a crashed member to what its disk holds.
+    /// Resets the highest term and indexes recorded for a crashed member to the values on its disk.
     pub fn crashed(&mut self, id: NodeId, durable: &Durable) {
         let applied = durable.base.last.index;
         let hard_state = HardState { commit: applied, ..durable.hard_state };
@@ -84,7 +84,8 @@ impl Checker {
         }
     }
 
-    /// Checks that everything `message` reveals is on its sender's disk, `durable`.
+    /// Checks that the term, vote or entries reported in `message` are already on the sender's disk
+    /// (`durable`).
     pub fn check_message(durable: &Durable, message: &Message) {
         let (hard_state, last) = (&durable.hard_state, durable.last());
         assert_holds(invariants::revealed_is_durable(hard_state, last, message));
@@ -105,7 +106,7 @@ impl Checker {
         assert_holds(self.requests.refused(id, &self.committed));
     }
 
-    /// Drops the reads that were requested at `id`.
+    /// Stops tracking the pending reads of member `id`.
     pub fn forget_reads(&mut self, id: NodeId) {
         self.requests.crashed(id);
     }

@@ -1,5 +1,5 @@
-//! The content of a member's disk, for tests without a disk: what is left after a crash, and what a
-//! restart reads.
+//! A member's simulated disk, for tests. It holds the state that survives a crash and is read at a
+//! restart.
 
 use crate::raft::config::Restored;
 use crate::raft::ready::Persist;

@@ -1,4 +1,4 @@
-//! Random messages: no message makes a node panic or lose a committed entry. The node's own
+//! Tests that no random message makes a node panic or lose a committed entry. The node's own
 //! assertions run after every input.
 
 use bytes::Bytes;
@@ -168,7 +168,7 @@ fn committed_ids(node: &RaftNode) -> Vec<EntryId> {
 }
 
 #[test]
-fn no_message_panics_a_node() {
+fn raft_node_never_panics_on_random_messages() {
     for seed in 0..60 {
         println!("seed {seed}");
         let initial = Configuration::of_voters((1..=3).map(id));

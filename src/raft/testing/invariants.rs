@@ -344,14 +344,15 @@ pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Ch
 }
 
 /// Checks that the sender persisted the term, vote or entries that `message` reports (§5.1; thesis
-/// §3.8). The sender's disk holds `hard_state` and a log up to `last`. The check passes if the
-/// sender has since reached a later term, because it may then have replaced its vote and the end of
-/// its log.
+/// §3.8). The sender's disk holds `hard_state` and a log up to `last`.
+///
+/// A message from one of the sender's earlier terms always passes. Since then, the sender may have
+/// replaced its vote and the end of its log.
 pub fn revealed_is_durable(hard_state: &HardState, last: EntryId, message: &Message) -> Checked {
     let later = hard_state.term > message.term;
     let entered = hard_state.term >= message.term;
     let holds = match &message.body {
-        // A granted pre-vote reveals nothing: it only echoes the term of the request.
+        // A granted pre-vote needs nothing on disk, because it only echoes the term of the request.
         Body::Vote { granted: true, pre_vote: true } => true,
         Body::RequestVote { pre_vote: true, .. } => hard_state.term.next() >= message.term,
         Body::Vote { granted: true, pre_vote: false } => {
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_term_has_one_leader() {
+    fn checker_rejects_a_second_leader_in_the_same_term() {
         let mut leaders = Leaders::default();
         assert_eq!(leaders.elected(id(1), Term(2)), Ok(true));
         assert_eq!(leaders.elected(id(1), Term(2)), Ok(false));

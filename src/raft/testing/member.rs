@@ -1,7 +1,7 @@
-//! A member with a simulated disk and state machine: what a caller of the core does.
+//! A test member that drives the Raft core with a simulated disk and state machine.
 //!
-//! Batches are written in order and become durable when the test says so; a crash keeps only those.
-//! The state machine is the sequence of applied entries.
+//! Disk writes become durable in order, when the test completes them. A crash keeps only the
+//! durable writes. The state machine is the sequence of applied entries.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ pub struct Member {
     pub rejoined_in: Option<Term>,
     /// Batches in flight to the disk.
     pub writes: VecDeque<Persist>,
-    /// Entries on their way into the state machine.
+    /// The committed entries that the state machine has yet to apply.
     pub applying: VecDeque<Entry>,
     /// The last index of a snapshot that is about to replace the state machine.
     pub restoring: Option<Index>,

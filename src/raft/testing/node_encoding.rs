@@ -20,7 +20,8 @@ use crate::raft::role::{Candidacy, Follower, Leader, RoleState, Transfer};
 use super::state_encoding::StateEncoder;
 
 impl StateEncoder<'_> {
-    /// Encodes a node whose last `ready` was empty.
+    /// Encodes a node's state. The node must have no pending output: its last call to `ready` must
+    /// have returned no work.
     pub fn node(&mut self, node: &RaftNode) {
         let RaftNode {
             config,

@@ -19,9 +19,10 @@ use crate::raft::types::{
 /// A renumbering of members 1 to n.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permutation {
-    /// Element k is the new number of member k + 1.
+    /// Maps the original member ids to their renumbered ids. Index 0 holds the new id of member 1.
     new: Vec<u64>,
-    /// Element k is the member whose new number is k + 1.
+    /// Maps renumbered ids back to the original member ids. Index 0 holds the member renumbered to
+    /// 1.
     old: Vec<NodeId>,
 }
 
@@ -81,7 +82,7 @@ impl<'a> StateEncoder<'a> {
         self.number(second);
     }
 
-    /// Encodes a member by its new number.
+    /// Encodes a member's id, as renumbered by the model checker.
     pub fn member(&mut self, id: NodeId) {
         self.number(self.members.of(id));
     }
@@ -113,7 +114,8 @@ impl<'a> StateEncoder<'a> {
         self.number(ids.iter().map(|id| 1 << self.members.of(*id)).sum());
     }
 
-    /// Calls `put` for each member, in the order of the new numbers.
+    /// Calls `put` for each member, in the order of their ids after the model checker's
+    /// renumbering.
     pub(crate) fn by_member(&mut self, mut put: impl FnMut(&mut Self, NodeId)) {
         let members = self.members;
         members.old.iter().for_each(|id| put(self, *id));

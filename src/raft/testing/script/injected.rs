@@ -1,4 +1,4 @@
-//! Forged messages, which scripts inject.
+//! Parses the forged messages that test scripts inject.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! The commands of scripts that change the membership.
+//! The test script commands that change the cluster's membership.
 
 use goldenscript::ArgumentConsumer;
 
