@@ -17,11 +17,11 @@ pub(crate) const IDLE_BYTES: u64 = 16 << 20;
 const LOADING_BYTES_PER_VERSION: u64 = 128;
 /// The allocator rounds a block up by at most 1/`ROUNDING_PART` of its size.
 const ROUNDING_PART: u64 = 4;
-/// The memory budget per key for the pass that measures the data's size. It is four times what that
-/// pass needs.
+/// The memory to allow per key while the size of etcd's data is measured. This is four times the
+/// actual need.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
-/// The [memory beyond its reported size](Sizes::extra_memory) that a short key with a small value
-/// uses.
+/// The [memory overhead](Sizes::extra_memory) of a short key with a small value, on top of its
+/// reported size.
 const EXTRA_MEMORY_BYTES_PER_KEY: u64 = 160;
 
 /// The error for data that exceed the member's quota or memory limit.
@@ -47,7 +47,8 @@ impl Capacity {
         Self { quota: quota(config), memory_bytes: config.memory_limit.bytes() }
     }
 
-    /// How many keys a [`Footprint`] may track at once.
+    /// The maximum number of keys to hold in memory while measuring the size of the data
+    /// ([`Footprint`]).
     pub(crate) fn keys_max(self) -> usize {
         let memory_bytes =
             self.memory_bytes.unwrap_or(MemoryLimit::planned_bytes(self.quota.bytes_max));
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn old_versions_are_dropped_when_only_the_live_data_fit() {
+    fn import_drops_old_key_versions_when_only_the_live_data_fit_in_memory() {
         let over_quota = TooLarge::Quota {
             data: ByteSize(33 * MIB),
             quota: ByteSize(32 * MIB),
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_of_a_full_store_fits_the_same_limit() {
+    fn backup_as_large_as_the_default_quota_passes_the_memory_check() {
         for limit in ["32Mi", "128Mi", "384Mi", "512Mi", "3200Mi", "8Gi"] {
             let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
             let peak = Size {
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_oversized_data_states_the_sizes() {
+    fn error_for_data_too_large_to_import_states_their_size_and_the_limit() {
         let quota = decide(32, Some(128), [40; 3]).unwrap_err().to_string();
         assert!(["40.0 MiB", "32.0 MiB", "160.0 MiB"].iter().all(|size| quota.contains(size)));
         let memory = decide(4096, Some(128), [96; 3]).unwrap_err().to_string();

@@ -187,8 +187,8 @@ pub enum NewClusterError {
     /// This initial member has no data. It must not form an empty cluster, because
     /// `RAFT_FORCE_NEW_CLUSTER` names a survivor that has data.
     #[error(
-        "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}. This node forms no empty \
-         cluster while the variable names a surviving member",
+        "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}. This node will not start a new, \
+         empty cluster, because the variable says that a member with data has survived",
         .directory.display()
     )]
     Emptied {
@@ -215,8 +215,8 @@ pub enum NewClusterError {
     },
     /// The cluster still has a quorum.
     #[error(
-        "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are there: {}. \
-         This confirmation code is no longer valid, and the next start is an ordinary one",
+        "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are reachable: \
+         {}. This confirmation code is no longer valid, and the next start will ignore it",
         .there.len(), list(.there)
     )]
     Quorum {

@@ -24,7 +24,8 @@ pub struct Identity {
     pub join: Vec<HostPort>,
     /// The peer addresses of all other members that are known without the log, each once.
     pub others: Vec<HostPort>,
-    /// The cluster id that the token and `peers` give, without any restore, import or force.
+    /// The cluster id derived from the cluster token and `peers` alone. A restore, an import or a
+    /// forced new cluster does not affect it.
     pub plain_cluster_id: u64,
     /// The result of the import, if this member's cluster was migrated from etcd.
     pub imported: Option<Outcome>,
@@ -134,7 +135,7 @@ impl Bootstrap {
         Self { first, ..Self::joined(outcome.cluster_id, peers) }
     }
 
-    /// A cluster that has accepted this node.
+    /// Describes the existing cluster that has accepted this node's join request.
     pub fn joined(cluster_id: u64, peers: Vec<(NodeId, String)>) -> Self {
         let first = Configuration::default();
         Self { cluster_id, first, peers, restore: None, formation: Formation::Never }

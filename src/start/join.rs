@@ -29,8 +29,8 @@ pub enum Applicant {
         is_empty: bool,
         contacts: Vec<HostPort>,
     },
-    /// A member that was accepted with this directory, and has no data yet. It asks again to learn
-    /// the present members.
+    /// The cluster has already accepted this member and its data directory, but has sent no data
+    /// yet. The member repeats its request to learn the current member list.
     Rejoined,
 }
 
@@ -45,13 +45,13 @@ pub struct Declined {
 pub enum Why {
     NotNow,
     TooOld,
-    /// The directory has data that the cluster may lack.
+    /// The joining node's data directory may hold the only copy of some data.
     OnlyCopy,
     /// The node asks to be rebuilt, but was never a member of this cluster.
     NoMember,
     /// The requested id was removed and cannot be reused. The value is a free id.
     IdSpent(NodeId),
-    /// A member at another address has the id.
+    /// The requested member id already belongs to a member at another address.
     IdInUse,
     /// The node asks to be rebuilt, but the cluster lists its id at another address.
     OtherAddress(NodeId),

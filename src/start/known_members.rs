@@ -35,8 +35,8 @@ fn path(config: &NodeConfig) -> PathBuf {
 }
 
 impl KnownMembers {
-    /// Builds the member list to save, or `None` unless the member runs as `raft-node etcd`.
-    /// `membership` comes from the log, and is empty in a node that has just joined.
+    /// Builds the member list to save. Only `raft-node etcd` saves one, so other members get
+    /// `None`. `membership` comes from the log, and is empty in a node that has just joined.
     pub(super) fn of(
         identity: &Identity,
         cluster: &Bootstrap,
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn saved_members_override_the_flags_once_there_is_data() {
+    fn saved_member_list_overrides_the_flags_when_the_member_has_data() {
         let first = config("a=a:1,b=b:1,c=c:1");
         let members = first.peers.iter().map(|peer| (peer.id, peer.addr.to_string())).collect();
         let known = KnownMembers { version: VERSION, founded: Some(7), members };
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn added_member_reads_its_contacts_from_a_version_1_file() {
+    fn added_member_reads_peer_addresses_from_a_saved_member_list_of_version_1() {
         let text = r#"{"version": 1, "founded": null, "members": {"4": "b:1", "9": "a:1"}}"#;
         let known: KnownMembers = serde_json::from_str(text).unwrap();
         let (now, id) = (config("a=localhost:1"), NodeId::new(9).unwrap());

@@ -78,7 +78,7 @@ pub(crate) fn listen_for_peers(
     [&config.peer_listen].into_iter().chain(more).map(|addr| listen(PEER_LISTEN, *addr)).collect()
 }
 
-/// The connections to the peer port.
+/// Builds the stream of incoming connections to the peer port.
 pub(crate) fn peer_port(
     runtime: &Runtime,
     listeners: Vec<TcpListener>,

@@ -83,7 +83,7 @@ mod tests {
     use crate::start::file_system::RealFileSystem;
 
     #[test]
-    fn files_of_etcd_are_found_in_and_near_both_directories() {
+    fn misplaced_etcd_files_are_detected_in_and_near_the_configured_directories() {
         let root = tempfile::tempdir().unwrap();
         let (volume, migrated) = (root.path().join("volume"), root.path().join("migrated"));
         let data = volume.join("data");

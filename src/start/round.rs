@@ -22,16 +22,16 @@ pub enum Question {
     /// Asks another pod whether it has data. If `is_empty`, this pod also answers incoming queries
     /// with "empty" while it waits.
     Pods { is_empty: bool },
-    /// Asks a member to describe its copy of etcd's data. If `offers`, this member also describes
-    /// its `own` copy to peers that ask meanwhile.
+    /// Asks a member to describe its copy of etcd's data. If `offers` is true, this member also
+    /// answers the same question from its peers while it waits.
     Copies { own: Box<Responder>, offers: bool },
     /// Asks a cluster for its member list. All releases support this request.
     Members(Candidate),
-    /// Asks whether the peer is an etcd that lists the member at this address as started.
+    /// Asks whether the peer runs etcd, and lists a started member at the given address.
     Etcd(HostPort),
-    /// Asks a member to report its state. If `listens`, this member also accepts such requests
-    /// while it waits. It replies to them with `inquiry`, and records each caller's report as an
-    /// answer.
+    /// Asks a member to report its state. If `listens` is true, this member also accepts the same
+    /// request from peers while it waits. It sends them `inquiry` as its reply, and records the
+    /// state that they report.
     Reports { inquiry: Box<Report>, listens: bool },
 }
 
@@ -44,7 +44,8 @@ pub enum Shown {
 }
 
 impl Shown {
-    /// The response to the survey of `caller`, if there is one.
+    /// The reply to a peer that has sent the report `caller` and asks for this member's state.
+    /// `None` if there is no reply.
     pub fn answer(&self, caller: &Report) -> Option<Report> {
         match self {
             Self::EmptyPod => None,
@@ -112,9 +113,9 @@ impl Round {
 pub struct Token(pub u64);
 
 impl Token {
-    /// This member's token, if it identifies the cluster. An initial member's token always does,
-    /// because it is part of the cluster id. Returns `None` for a joining member with the default
-    /// token, whose operator may simply have omitted it.
+    /// The hash of this member's cluster token. Returns `None` for a joining member with the
+    /// default token, because its operator may simply have omitted the setting. An initial member's
+    /// token always counts, because it is part of the cluster id.
     pub fn of(config: &NodeConfig, identity: &Identity) -> Option<Self> {
         let hash = Sha256::digest(&config.cluster_token);
         let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));

@@ -34,7 +34,8 @@ pub enum Cause {
     /// A pod's volume belongs to another `StatefulSet`. The value is a pod address in that set.
     ForeignVolume(String),
     Force(NewClusterError),
-    /// The directory was set up for the backup with this fingerprint, and `RAFT_RESTORE` is unset.
+    /// A restore of the backup with this fingerprint was begun, but `RAFT_RESTORE` is no longer
+    /// set.
     HalfRestored(u64),
     HalfReplayed,
     /// `RAFT_RESTORE` is set, and the directory belongs to a cluster that began empty.
@@ -74,7 +75,8 @@ pub enum Cause {
 
     // etcd's data.
     Misplaced(Misplaced),
-    /// This member is empty, but the etcd at this address lists it as started, so it once had data.
+    /// This member has no data, but once had some: the etcd peer at the given address lists it as
+    /// started.
     EtcdHasData(HostPort),
     EtcdRuns,
     EtcdRanAgain,
@@ -86,14 +88,15 @@ pub enum Cause {
         last: Position,
         code: String,
     },
-    /// The `missing` voters have not offered their copies of etcd's data. `has_rival` means that
-    /// some address answered with the data of another cluster or member.
+    /// The import waits, because the voters in `missing` have not described their etcd data.
+    /// `has_rival` means that some address answered with the data of another cluster or member.
     NotMigrated {
         missing: Vec<Member>,
         failures: Vec<String>,
         has_rival: bool,
     },
-    /// This member waits for another member, whose copy of etcd's data was chosen, to import it.
+    /// Another member's copy of etcd's data was chosen for the import. This member waits for that
+    /// import.
     Importer {
         failures: Vec<String>,
     },
@@ -129,7 +132,8 @@ impl Cause {
         }
     }
 
-    /// Recovers the cause from an `error` whose text lacks a remedy. `None` for all other errors.
+    /// Converts a start error that contains no advice to a `Cause`, for which advice can be
+    /// printed. Returns `None` for all other errors.
     pub(crate) fn of(error: &StartError, id: NodeId) -> Option<Self> {
         match error {
             StartError::Fenced(fence) => Some(Self::Fenced(id, fence.clone())),

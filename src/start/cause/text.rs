@@ -57,8 +57,8 @@ impl Cause {
                                                         cannot be rebuilt until more of the other \
                                                         voters are running"
                 .into(),
-            Self::Stalled(Stall::LostEntries) => "was rolled back, and elects no leader, because \
-                the voters that answer lack acknowledged writes too"
+            Self::Stalled(Stall::LostEntries) => "was rolled back, and cannot elect a leader: the \
+                 reachable voters lack acknowledged writes too"
                 .into(),
             Self::UnknownToEmptyMembers if config.pod.is_some() => {
                 "RAFT_JOIN does not list this pod, so empty pods could form a new cluster without \
@@ -86,7 +86,7 @@ impl Cause {
                      higher"
                 ),
                 Why::AddressInUse(id) => {
-                    format!("node {id} has this address already as its peer address")
+                    format!("the requested peer address already belongs to node {id}")
                 }
                 _ => declined.text.clone(),
             },
@@ -154,7 +154,7 @@ impl Cause {
                 };
                 format!(
                     "has changed nothing yet, because all members of etcd must be migrated \
-                     together. These still run etcd, are down, or lack their data: {}{}",
+                     together. These members still run etcd, are down, or lack their data: {}{}",
                     missing.iter().map(named).collect::<Vec<_>>().join(", "),
                     details(failures)
                 )
@@ -217,8 +217,9 @@ fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
             names(pods)
         ),
         Wait::Cluster => format!(
-            "waits for a cluster to join. The initial pods ({}) normally form it. They do not if \
-             RAFT_BOOTSTRAP=never or RAFT_FORCE_NEW_CLUSTER is set, or a volume has or had data",
+            "waits for a cluster to join. The initial pods ({}) normally form that cluster, \
+             unless RAFT_BOOTSTRAP=never or RAFT_FORCE_NEW_CLUSTER is set, or a volume has or \
+             had data",
             pod.initial_replicas
         ),
     }
@@ -234,7 +235,7 @@ fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
             format!("{own} has the data of etcd, which cannot be opened in place: {file}")
         }
         Misplaced::NoteInOwn(_) => {
-            format!("{own} is a directory of etcd whose data were imported: see {file}")
+            format!("{own} is an old etcd directory whose data were imported: see {file}")
         }
         Misplaced::NoteInNamed(_) => {
             format!(
@@ -266,8 +267,8 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
     let newer = newer(fence);
     match fence.reason {
         FenceReason::Emptied => format!(
-            "{directory} is empty, and {reporter} shows that this node has to get its data from the \
-             cluster"
+            "{directory} is empty, and {reporter} shows that this node has to get its data from \
+             the cluster"
         ),
         FenceReason::RolledBack => format!(
             "{directory} lacks entries that this member acknowledged to {reporter}: its volume was \
@@ -300,9 +301,9 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
              {directory} holds are not part of the new cluster"
         ),
         FenceReason::Replaced => format!(
-            "{reporter} is in a cluster that was restored from a backup, and has replaced the \
-             cluster that {directory} belongs to. {newer}, and this directory may be the only copy \
-             of the writes after the backup"
+            "{reporter} is in a cluster that was restored from a backup. That cluster has replaced \
+             the cluster that {directory} belongs to. {newer}, and this directory may be the only \
+             copy of the writes after the backup"
         ),
         FenceReason::Unknown => format!(
             "{} keeps this member from serving {directory}. The file is damaged, or was written \

@@ -38,7 +38,8 @@ impl Rules<'_> {
         self.config.force_new_cluster.is_some_and(applies)
     }
 
-    /// Decides whether to print a confirmation code, force a new cluster, or ignore the variable.
+    /// Handles `RAFT_FORCE_NEW_CLUSTER`: decides whether to print a confirmation code, force a new
+    /// cluster, or ignore the variable.
     pub(super) fn force(&mut self, identity: &Identity, log: &Log) -> Rule<OpenAct> {
         let refuse = |error| Break(Step::Refuse(Cause::Force(error)));
         let this = LastMember { node_id: identity.id, cluster_id: log.cluster_id };

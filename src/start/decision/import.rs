@@ -28,8 +28,8 @@ struct OtherCopies<'a> {
     /// The addresses that reported no usable copy of etcd's data, each with the reason.
     failures: Vec<String>,
     former_peers: Vec<FormerPeer<'a>>,
-    /// Whether a peer still runs raft-node on data that were imported before this member's etcd
-    /// files were last written.
+    /// Whether a peer still runs raft-node on an earlier import. This member's etcd files are newer
+    /// than that import.
     has_older_import: bool,
     /// Whether some address answered with the data of another cluster or member.
     has_rival: bool,
@@ -233,8 +233,8 @@ pub(crate) fn check_copy(config: &NodeConfig, copy: &EtcdCopy) -> Result<bool, B
     match config.force_new_cluster.filter(|_| copy.members.len() > 1) {
         // The confirmation code names this member and the current end of its log.
         Some(asked) if asked == ForceNewCluster::ConfirmedFor(this, state) => Ok(true),
-        // The confirmation code is missing, or is for another state of this member: print the right
-        // code.
+        // The confirmation code is missing or out of date. Fail with an error that contains the
+        // current code.
         Some(asked) if asked.member().is_none_or(|named| named == this) => {
             Err(Box::new(Cause::UnconfirmedImport { last, code: format!("{this}-{state:08x}") }))
         }

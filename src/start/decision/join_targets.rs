@@ -53,9 +53,9 @@ impl Rules<'_> {
         applicant: &Applicant,
         addresses: &[HostPort],
     ) -> Rule<ClusterAct, Cause> {
-        // Do not compare cluster tokens if the request carries a cluster id, which identifies the
-        // cluster better. Do not compare them under `raft-node etcd` either: etcd ignores a joining
-        // member's token, so flags often omit it.
+        // Skip the comparison of cluster tokens in two cases. First, the request carries a cluster
+        // id, which identifies the cluster better. Second, the member runs as `raft-node etcd`:
+        // etcd ignores a joining member's token, so flags often omit it.
         let names_cluster = matches!(applicant, Applicant::Lost { is_empty: false, .. })
             && self.held.own.cluster.is_some();
         let token =

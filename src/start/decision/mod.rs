@@ -43,7 +43,7 @@ pub(super) fn identify(config: &NodeConfig, facts: &StartFacts) -> Decision<Iden
     Rules::decide(config, facts, Rules::identify)
 }
 
-/// The next step of an import, once the member has opened its `own` copy of etcd's data.
+/// Decides the next step of an import, once the member has opened its local copy of etcd's data.
 pub(super) fn import(
     config: &NodeConfig,
     facts: &StartFacts,
@@ -156,8 +156,8 @@ impl Rules<'_> {
             && own.owner.is_none_or(|owner| owner.node_id == identity.node_id())
             && !own.accepted_by().is_some_and(|cluster| self.is_to_force(identity, cluster));
         if own.rejoined.is_some() && asks_again {
-            // Start even if nobody accepts the request: the current members can contact this member
-            // only once it listens.
+            // Continue the start even if no peer accepts the join request. The current members can
+            // contact this member only once it listens.
             self.ask_to_join(identity, &Applicant::Rejoined, &identity.others)?;
         }
         let cluster = match (own.rejoined, &identity.imported, own.owner) {
@@ -253,9 +253,9 @@ impl Rules<'_> {
         // Handle a fence first. Otherwise a directory that is both fenced and damaged would be
         // rebuilt, although the fence may forbid that.
         let cause = match (fence, &own.damage, forced) {
-            // Keep a directory that got a write after it was fenced as empty. Example: empty
-            // members 1 and 2 form a cluster, member 3 returns with the old data, and a client
-            // writes just before member 1 stops. A rebuild would lose that write.
+            // Do not rebuild a directory that received a client write after it was judged empty.
+            // Example: empty members 1 and 2 form a cluster, member 3 returns with the old data,
+            // and a client writes just before member 1 stops. A rebuild would lose that write.
             (Some(fence), ..) if is_emptied && own.has_late_writes => {
                 let reason = FenceReason::Superseded;
                 return Break(Step::Fence(Fence { reason, ..fence.clone() }));

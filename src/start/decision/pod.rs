@@ -88,9 +88,9 @@ impl Rules<'_> {
                 let chosen = ChosenMember { id: Some(identity.id), initial_members };
                 Step::Act(IdentifyAct::Become(identity, Record::VolumeOwner(volume, chosen)))
             }
-            // Record with a fence that other pods have data. Example: empty pod 1 finds data on pod
-            // 2, which has no leader. If pod 2 then loses its volume, pod 1 must not form an empty
-            // cluster.
+            // Write a fence file, so that this pod remembers that other pods have data. Example:
+            // empty pod 1 finds data on pod 2, which has no leader. If pod 2 then loses its volume,
+            // pod 1 must not form an empty cluster.
             Decision::Wait(Wait::Leader(_)) if volume.is_new() && formation != Formation::Never => {
                 Step::Fence(Fence {
                     reason: FenceReason::Emptied,

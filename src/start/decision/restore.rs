@@ -139,8 +139,9 @@ impl Rules<'_> {
         Break(Step::Wait(Cause::Restoring { failures: failures.collect() }))
     }
 
-    /// Whether the cluster that sent `report` completed the restore before this member did. False
-    /// if this member ran in that cluster and has lost its directory since.
+    /// Whether this member is merely late for a restore that the sender of `report` has completed.
+    /// A member that already ran in the restored cluster, and then lost its directory, does not
+    /// count.
     fn is_latecomer(&self, identity: &Identity, report: &Report) -> bool {
         let has_begun = self.held.own.accepted_by() == Some(report.cluster_id);
         report.ancestry.forces.is_empty() && (has_begun || !report.has_met(identity.node_id()))

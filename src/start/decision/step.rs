@@ -1,4 +1,4 @@
-//! The inputs and outputs of the decisions.
+//! The inputs and outputs of the functions that decide the next startup step.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::storage::Fence;
 pub(in crate::start) struct StartFacts {
     pub held: Description,
     pub round: Round,
-    /// For how long the phase has waited.
+    /// How long the current startup phase has been waiting.
     pub waited: Duration,
     /// Whether this phase has completed a [`Step::Listen`].
     pub has_listened: bool,
@@ -90,7 +90,7 @@ pub(in crate::start) enum ImportAct {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "a start has few steps")]
 pub(in crate::start) enum ClusterAct {
-    /// Send a request to join to the `join_target`.
+    /// Send a join request to the member at `join_target`.
     Join { join_target: HostPort, applicant: Applicant, replaces: Option<NodeId> },
     /// Unfence the data directory and delete its files. Used only if it holds no client write.
     Clear,
@@ -106,7 +106,8 @@ pub(in crate::start) enum ClusterAct {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::start) enum OpenAct {
-    /// Write the backup with this fingerprint into the blank directory, and replay it again.
+    /// Restore the backup with this fingerprint into the blank data directory, and then reload the
+    /// directory.
     Restore(u64),
     /// Record the current time as the nonce of the confirmation code for `RAFT_FORCE_NEW_CLUSTER`.
     WriteNonce,
@@ -127,10 +128,11 @@ pub(in crate::start) enum Record {
     VolumeOwner(Volume, ChosenMember),
 }
 
-/// The result of a rule: a step that ends the decision, or a value for the next rules.
+/// The result of one startup rule. `Break` holds the step to take, and skips the remaining rules.
+/// `Continue` passes a value on to them.
 pub(super) type Rule<A, T = ()> = ControlFlow<Step<A>, T>;
 
-/// Ends the decision with a phase-specific action.
+/// Returns `act` as the next step of the start, so that no further rules are tried.
 pub(super) fn act<A, T>(act: A) -> Rule<A, T> {
     Break(Step::Act(act))
 }

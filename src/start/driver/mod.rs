@@ -42,8 +42,8 @@ impl<P: Platform> Start<'_, P> {
         &mut self.runner.platform
     }
 
-    /// Prepares the next start after the node has stopped with a `fence` that calls for a rebuild.
-    /// `has_writes` says whether a client wrote before the node stopped.
+    /// Prepares the next start after the node has stopped because its data directory must be
+    /// rebuilt. `has_writes` says whether a client wrote before the node stopped.
     pub fn on_fence(&mut self, fence: Fence, has_writes: bool) -> Result<(), StartError> {
         let Self { runner, identity } = self;
         runner.read_own_directory()?;

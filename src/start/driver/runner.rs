@@ -89,8 +89,8 @@ impl<'a, P: Platform> Runner<'a, P> {
         let mut answers = self.platform.ask(&question, addresses).await?;
         if let Question::Reports { .. } = question {
             let mut callers = self.platform.take_callers();
-            // Drop callers that neither run in a cluster nor have `RAFT_RESTORE` set, such as empty
-            // pods. They must not count as running voters.
+            // Ignore calls from peers that are still starting, such as empty pods, because they
+            // must not count as running voters. Keep those from peers that have `RAFT_RESTORE` set.
             callers.retain(|caller| !caller.is_inquiry() || caller.names_backup);
             // If a peer has sent a report both in its own request and in a response, keep the one
             // in the response, which is more recent.
@@ -122,7 +122,8 @@ impl<'a, P: Platform> Runner<'a, P> {
         Ok(())
     }
 
-    /// Closes the peer port, and resets all facts except the contents of the directories.
+    /// Ends a startup phase: closes the peer port, and forgets everything that the phase has
+    /// learned, except what is on disk.
     pub(super) fn end_phase(&mut self) -> Result<(), StartError> {
         self.facts =
             StartFacts { held: std::mem::take(&mut self.facts.held), ..StartFacts::default() };

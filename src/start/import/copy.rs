@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcd_data_are_refused_only_if_the_settings_describe_another_member() {
+    fn import_is_refused_when_the_settings_describe_a_different_etcd_member() {
         let (named, unnamed) = ([("a", "a:1"), ("b", "b:1")], [("x", "a:1"), ("x", "b:1")]);
         for ([owner, other], settings, is_crossed) in [
             (named, ("a", "a:1"), false),

@@ -34,7 +34,7 @@ pub struct ImportFacts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The member does not continue etcd's cluster.
+    /// No import is needed, and the member starts without etcd's data.
     Skip,
     Import,
     /// Repeat an interrupted import.
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_interrupted_import_is_repeated() {
+    fn import_of_etcd_data_is_repeated_only_if_it_was_interrupted() {
         let unmarked = ImportFacts { own: Cluster(7), has_unmarked_data: true, ..BLANK };
         check(&[
             (ImportFacts { is_unfinished: true, ..unmarked }, Repeat),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn completed_import_is_never_repeated() {
+    fn completed_import_of_etcd_data_is_never_repeated() {
         let done =
             ImportFacts { own: Cluster(7), marker: Cluster(7), directory: Cluster(7), ..BLANK };
         let emptied = ImportFacts { own: Nothing, directory: Nothing, ..done };

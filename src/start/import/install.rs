@@ -34,7 +34,7 @@ pub trait EtcdDirectory: Send + 'static {
     fn load(&self, config: &NodeConfig) -> Result<Machine, StartError>;
 }
 
-/// A directory in etcd's own format.
+/// This member's etcd data directory, opened for the import.
 pub(crate) struct OpenCopy {
     copy: EtcdCopy,
     directory: DataDir,
@@ -69,9 +69,9 @@ impl OpenCopy {
             Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
             Err(error) => Err(error),
         };
-        // A log past term 1 shows that etcd had a leader, so the directory counts as having data. A
-        // new directory and a restored one are both in term 1, so check the database to tell them
-        // apart.
+        // Decide whether etcd's directory has data. A log past term 1 shows that etcd had a leader,
+        // which counts as data. In term 1 the directory is either new or restored from a backup,
+        // and only the database shows which.
         let is_unused =
             |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
         copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
@@ -137,7 +137,7 @@ pub(in crate::start) fn install(
     info!(
         revision = store.revision(),
         keys = store.live_keys(),
-        "etcd's data are read; saving them as the first snapshot"
+        "finished reading etcd's data; saving them as the first snapshot"
     );
     record.outcome.store_checksum = Some(store_checksum(store));
     write_own(fs, config, &record)?;

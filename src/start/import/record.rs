@@ -79,7 +79,7 @@ mod tests {
     use crate::start::file_system::RealFileSystem;
 
     #[test]
-    fn version_1_is_read_and_an_unknown_one_refused() {
+    fn import_record_parser_accepts_version_1_and_rejects_an_unknown_version() {
         let member = r#"{"etcd_id": 9, "id": 4, "address": "a:2380", "is_learner": false}"#;
         let last = r#"{"term": 2, "index": 30}"#;
         let text = format!(
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_record_is_read_with_its_checksums() {
+    fn import_record_of_version_2_is_read_with_its_checksums() {
         let member = r#"{"etcd_id": 9, "id": 4, "address": "a:2380", "is_learner": false}"#;
         let last = r#"{"term": 2, "index": 30}"#;
         let text = format!(

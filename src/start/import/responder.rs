@@ -43,9 +43,9 @@ impl Responder {
         self.copy.own().map(|own| Report::inquiry(id_of(own), own.address().to_owned()))
     }
 
-    /// Builds the survey request that tells the empty peer at `address` that its etcd cluster had
-    /// data. Returns `None` if the peer never had data, or if `peer_report` shows that the local
-    /// member has run in the peer's cluster.
+    /// Builds the request that warns the empty peer at `address` that its etcd cluster had data.
+    /// Returns `None` if no warning is due: the peer never had data, or this member has already run
+    /// in the peer's current cluster.
     pub fn call(&self, address: &HostPort, peer_report: &Report) -> Option<Report> {
         let own = self.copy.own()?;
         let other = self.copy.members.iter().find(|member| member.address() == address.as_str())?;
@@ -80,7 +80,7 @@ mod tests {
     use crate::etcd::data_dir::{Member, Offer, Position};
 
     #[test]
-    fn waiting_importer_answers_only_former_etcd_peers_that_started_empty() {
+    fn member_waiting_to_import_answers_only_former_etcd_peers_that_have_no_data() {
         let [own, other] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let last = Position::default();
         let offer = Offer { cluster_id: 7, member_id: 9, last, is_candidate: true };

@@ -85,7 +85,8 @@ pub struct EtcdFiles<F> {
     directory: PathBuf,
     wal_dir: Option<PathBuf>,
     records: Vec<(PathBuf, ImportRecord)>,
-    /// The metadata of etcd's database at startup, to detect that it was replaced since.
+    /// The file metadata of etcd's database at startup. A later difference shows that the database
+    /// was replaced.
     database: Option<Metadata>,
     /// See [`began_empty`].
     began_empty: bool,
@@ -94,8 +95,8 @@ pub struct EtcdFiles<F> {
 
 impl<F: FileSystem> EtcdFiles<F> {
     /// Finds the etcd files to move away. Returns `None` if nothing is left to do. Under `raft-node
-    /// etcd` there is work even without an import: a file must be written that keeps etcd from
-    /// forming an empty cluster here.
+    /// etcd`, the result can be `Some` even without an import, because a file must still be written
+    /// that keeps etcd from starting here.
     fn find(fs: &F, config: &NodeConfig, is_launched: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| fs.is_dir(directory))?;
         let files = Self::of(fs, config, directory);
@@ -209,7 +210,8 @@ impl<F: FileSystem> EtcdFiles<F> {
         };
         let retired = unused_name(fs, wal_dir, RETIRED_LOG);
         fs.create_dir_all(&retired)?;
-        // Move the oldest segment first, so that after a crash the log still ends as recorded.
+        // Move the oldest WAL segment first. After a crash, the last entry of the remaining log
+        // then still matches the import record.
         for name in segments {
             fs.rename(&wal_dir.join(&name), &retired.join(&name))?;
         }
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn separate_wal_is_moved_away_even_when_the_database_was_moved_earlier() {
+    fn stale_etcd_wal_is_moved_aside_even_when_the_database_was_already_moved() {
         let root = tempfile::tempdir().unwrap();
         let wal = root.path().join("wal");
         put_database(root.path(), "imported");
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn membership_comparison_covers_roles_and_addresses_but_not_attributes() {
+    fn imported_membership_counts_as_changed_when_a_role_or_address_differs() {
         let member = |id: u64, is_learner| Successor {
             etcd_id: id,
             id: id.try_into().unwrap(),
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_every_import_are_kept() {
+    fn moving_etcd_files_aside_does_not_overwrite_those_of_an_earlier_import() {
         let root = tempfile::tempdir().unwrap();
         for name in [RETIRED, "member.imported.2"] {
             put_database(root.path(), name);
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn database_restored_while_the_member_runs_is_not_moved_away() {
+    fn etcd_database_is_not_moved_aside_if_it_was_replaced_after_the_member_started() {
         let root = tempfile::tempdir().unwrap();
         put_database(root.path(), "imported");
         let imported = files(root.path());

@@ -149,7 +149,7 @@ impl Asker<'_> {
         Ok(Answer::Members(Listing { listed, tokens }))
     }
 
-    /// The ids of a cluster's members by their addresses, and its token.
+    /// Asks the peer at `address` for its cluster's token and for the member id at each address.
     async fn list(
         &self,
         address: &HostPort,

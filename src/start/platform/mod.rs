@@ -53,7 +53,7 @@ pub trait Platform {
     /// Reports to the operator why the start is waiting. `waited` is the time so far.
     fn report_wait(&mut self, cause: &Cause, waited: Duration);
 
-    /// Serves `shown` at the peer port. `None` closes the port.
+    /// Sets what the peer port answers while the member is starting. `None` closes the port.
     fn show(&mut self, shown: Option<Shown>) -> Result<(), StartError>;
     /// The reports that have arrived at the peer port since the last call.
     fn take_callers(&mut self) -> Vec<Report>;

@@ -35,8 +35,8 @@ const WAIT_NOTICE: Duration = Duration::from_secs(1);
 /// How often the log repeats why the start is still waiting.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What the start is waiting for, as a text that follows the words "this member" in the advice to
-/// the operator. Clones share the text.
+/// A description of what the start is waiting for. Messages print it after the words "this member".
+/// Clones share the text.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Awaited(Arc<Mutex<String>>);
 

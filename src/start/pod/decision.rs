@@ -33,7 +33,7 @@ pub struct VolumeOwner {
 pub enum Volume {
     /// No member has opened the directory.
     Empty,
-    /// The directory is empty, but the pod has learned that another pod has data.
+    /// The pod's data directory is empty, but another pod is known to have data.
     Informed,
     /// A member has opened the directory and may have voted, but has no history.
     Unused(VolumeOwner),
@@ -83,7 +83,7 @@ impl Volume {
         matches!(self, Self::Empty | Self::Unused(_))
     }
 
-    /// Whether the pod answers other pods that it is empty.
+    /// Whether this pod reports "no data" when other pods ask.
     pub fn is_empty(self) -> bool {
         !matches!(self, Self::Data(_) | Self::Removed { .. })
     }
@@ -191,7 +191,8 @@ pub fn decide(facts: PodFacts) -> Decision {
     let roster = rosters.max_by_key(|roster| roster.committed);
     let listed = roster.and_then(|roster| roster.pods.get(&ordinal).copied());
     mutate!(UnlistedPodLeaves if roster.is_some() && listed.is_none() => {
-        return Decision::Begin(VolumeOwner { id: new_id(facts, roster.expect("checked")), initial_members: 0 });
+        let id = new_id(facts, roster.expect("checked"));
+        return Decision::Begin(VolumeOwner { id, initial_members: 0 });
     });
     let is_listed = |owner: VolumeOwner| listed == Some(owner.id);
     let has_cluster =
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_pod_cannot_join_while_empty_pods_may_form_a_new_cluster() {
+    fn pod_missing_from_the_settings_refuses_to_join_unless_bootstrap_is_disabled() {
         use Formation::{All, Never};
         let (without, with) = (serving(&[(1, 1)], 0), serving(&[(1, 1), (2, 2)], 0));
         let removed = Volume::Removed { id: id(7), is_same_pod: false };
@@ -375,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_moved_aside_only_after_the_member_recorded_its_removal() {
+    fn pod_moves_its_data_aside_only_after_learning_that_its_member_was_removed() {
         let (without, with) = (serving(&[(1, 1)], 2), serving(&[(1, 1), (2, 2)], 0));
         let (successor, data) = (serving(&[(1, 1), (2, 7)], 2), Volume::Data(owner(2, 0)));
         let removed = |is_same_pod| Volume::Removed { id: id(2), is_same_pod };
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_without_data_takes_the_id_that_the_cluster_has_for_it() {
+    fn empty_pod_takes_the_member_id_that_the_cluster_lists_for_it() {
         let listed = serving(&[(1, 1), (2, 2)], 0);
         for (volume, answer, expected) in [
             (Volume::Empty, &listed, Begin(owner(1, 0))),

@@ -48,7 +48,7 @@ pub(super) fn begin(
             volume::set_aside(fs, config, pod, "unused")?;
         }
         Volume::Empty => {}
-        Volume::Data(_) => unreachable!("a pod with data resumes"),
+        Volume::Data(_) => unreachable!("a pod with data never starts as a new member"),
     }
     chosen.write(fs, config)
 }

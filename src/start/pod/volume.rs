@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_release_0_2_are_read_and_written_unchanged() {
+    fn pod_member_file_of_release_0_2_round_trips_unchanged() {
         for (text, id, initial_members) in [
             ("export RAFT_NODE_ID=2 RAFT_PEERS=1=s-1.m.n.svc:5001,2=s-2.m.n.svc:5001\n", 2, 2),
             ("export RAFT_NODE_ID=6 RAFT_PEERS=\n", 6, 0),

@@ -26,7 +26,7 @@ pub(in crate::start) fn remove_staged(fs: &impl FileSystem, config: &NodeConfig)
     drop(fs.remove_file(&config.data_dir.join(STAGED_BACKUP)));
 }
 
-/// Writes the backup, if `RAFT_RESTORE` names an archive.
+/// If `RAFT_RESTORE` names an archive, converts the archived state to a local backup file.
 pub(in crate::start) async fn stage(config: &NodeConfig) -> Result<(), StartError> {
     let Some(state) = config.restore.as_deref().and_then(ArchivedState::parse) else {
         return Ok(());
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archive_outage_exits_as_an_io_error_and_empty_archive_as_a_config_error() {
+    fn restore_reports_an_archive_outage_as_an_io_error_rather_than_a_config_error() {
         let url = ArchiveUrl::Directory("/a".into());
         let errors = [Error::Unavailable("503".to_owned()), Error::Empty];
         assert_eq!(errors.map(|error| failed(&url, &error.into()).exit_code()), [74, 78]);

@@ -38,7 +38,8 @@ pub(super) fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
     (mixed ^ (mixed >> 29)).max(1)
 }
 
-/// A backup, and the revision with which this member would restore it.
+/// The plan for a restore: which backup to use, and the revision at which the restored store
+/// begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     /// The revision in the file.
@@ -214,7 +215,7 @@ mod tests {
 
     /// Restored directories store the cluster id, so the expected values must never change.
     #[test]
-    fn cluster_id_is_stable() {
+    fn id_of_a_restored_cluster_does_not_change_between_releases() {
         assert_eq!(cluster_id(7, 5), 0xb8e3_5fde_398e_06f5);
         assert_eq!(cluster_id(0, 0), 1, "zero stands for no cluster");
     }

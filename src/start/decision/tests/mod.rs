@@ -139,7 +139,7 @@ fn cluster(listed: Option<u64>, tokens: &[Token]) -> Answer {
 }
 
 #[test]
-fn only_an_empty_initial_member_that_expects_no_data_may_form_a_cluster() {
+fn initial_member_forms_no_new_cluster_when_data_exist_here_or_may_exist_elsewhere() {
     let unused = Directory { has_history: false, ..formed(&config(INITIAL_MEMBER)) };
     let forced = "FORCE_NEW_CLUSTER=2@0000000000000007";
     for (more, own, expected) in [
@@ -215,7 +215,7 @@ fn only_a_damaged_emptied_or_rolled_back_directory_is_rebuilt() {
 }
 
 #[test]
-fn join_target_is_chosen_by_cluster_token_and_member_list() {
+fn join_request_goes_to_a_peer_whose_cluster_token_and_member_list_match() {
     let named = config(&format!("{JOINER} CLUSTER_TOKEN=blue"));
     let unnamed = config(JOINER);
     let own = Token::of(&named, &Identity::configured(&named)).unwrap();
@@ -237,7 +237,7 @@ fn join_target_is_chosen_by_cluster_token_and_member_list() {
 }
 
 #[test]
-fn rejoin_fails_only_on_a_permanent_refusal_from_the_members_own_cluster() {
+fn rejoining_member_gives_up_only_when_its_own_cluster_refuses_it_permanently() {
     let config = config(INITIAL_MEMBER);
     for (contacts, why, is_final) in [
         (&["b:1"][..], Why::NoMember, true),
@@ -280,7 +280,7 @@ fn rejoin_fails_only_on_a_permanent_refusal_from_the_members_own_cluster() {
 }
 
 #[test]
-fn automatic_id_comes_from_the_directory_the_cluster_or_the_name() {
+fn automatic_node_id_prefers_the_stored_id_then_the_assigned_id_then_the_name_hash() {
     let found = |more: &str, recorded: Option<u64>, answer: Answer| {
         let config = config(&format!("NODE_ID=auto NODE_NAME=d PEER_ADVERTISE=d:1 {more}"));
         let owner = recorded.map(|raw| storage::Identity { cluster_id: 7, node_id: id(raw) });
@@ -302,7 +302,7 @@ fn automatic_id_comes_from_the_directory_the_cluster_or_the_name() {
 }
 
 #[test]
-fn join_is_refused_when_the_shared_bootstrap_policy_allows_a_new_cluster() {
+fn node_refuses_to_join_while_the_initial_members_are_allowed_to_bootstrap_again() {
     let cluster_id = config(JOINER).cluster_id_of(&[]);
     let tries_to_join = waits(not_joined(&["a:1: down", "b:1: down"]));
     for (variables, has_data, expected) in [
@@ -356,7 +356,7 @@ fn stored_cluster_id_overrides_the_settings_only_when_the_node_id_is_auto() {
 }
 
 #[test]
-fn backup_is_written_only_into_a_blank_directory() {
+fn backup_is_restored_only_into_an_empty_data_directory() {
     let plain = config(INITIAL_MEMBER);
     let named = config(&format!("{INITIAL_MEMBER} RESTORE=/file"));
     let cluster_id = crate::start::restore::cluster_id(plain.cluster_id_of(&plain.peers), 5);
@@ -378,7 +378,7 @@ fn backup_is_written_only_into_a_blank_directory() {
 }
 
 #[test]
-fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
+fn new_cluster_is_forced_only_with_a_confirmation_code_and_no_reachable_quorum() {
     let last = EntryId { term: Term(2), index: Index(30) };
     let log = Log {
         last,
@@ -544,7 +544,7 @@ fn import_proceeds_only_when_all_voters_have_compatible_etcd_data() {
 }
 
 #[test]
-fn member_imports_alone_only_with_its_own_confirmation_code() {
+fn importing_etcd_data_without_peers_requires_this_members_confirmation_code() {
     let forced = |value: &str| config(&format!("{} FORCE_NEW_CLUSTER={value}", launched()));
     let Step::Refuse(Cause::UnconfirmedImport { code, .. }) =
         import(&forced("true"), &StartFacts::default(), &with_copy().etcd.unwrap()).step
@@ -562,7 +562,7 @@ fn member_imports_alone_only_with_its_own_confirmation_code() {
 }
 
 #[test]
-fn remedy_names_variables_flags_or_kubectl_to_match_the_deployment() {
+fn advice_in_a_start_error_uses_the_syntax_of_the_members_deployment_type() {
     let fence =
         Fence { reason: FenceReason::ClusterLeft, contacts: vec!["x:1".into()], reporter: None };
     let spent = Declined { why: Why::IdSpent(id(9)), text: String::new() };

@@ -1,5 +1,5 @@
-//! A member asks its peers before it forces a new cluster, restores a backup or replaces a member
-//! (ADR 56).
+//! Tests that a member asks its peers before it forces a new cluster, restores a backup or replaces
+//! a member (ADR 56).
 
 use crate::node::survey::{Lineage, Stall};
 use crate::start::restore::Plan;
@@ -41,7 +41,7 @@ fn starting() -> Report {
 }
 
 #[test]
-fn forcing_a_new_cluster_is_refused_when_a_quorum_or_a_successor_exists() {
+fn forcing_a_new_cluster_is_refused_when_the_old_one_has_a_quorum_or_was_forced() {
     let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=1@{:016x}", family()));
     let left = |left| {
         let force = Force { left, by: id(2), first: EntryId::default(), at_ms: 0 };
@@ -78,7 +78,7 @@ fn forcing_a_new_cluster_is_refused_when_a_quorum_or_a_successor_exists() {
 }
 
 #[test]
-fn initial_members_restore_once_enough_of_them_propose_one_revision() {
+fn backup_is_restored_once_enough_initial_members_propose_the_same_revision() {
     let plan = Plan { saved_revision: 5, point: RestorePoint { hash: 1, revision: 50 } };
     let leading = Report { leads: true, ..member() };
     let formed_empty = Report { cluster_id: family(), revision: 1, ..leading.clone() };
@@ -121,7 +121,7 @@ fn initial_members_restore_once_enough_of_them_propose_one_revision() {
 }
 
 #[test]
-fn fenced_empty_member_is_unfenced_when_it_and_its_peer_both_wait_to_restore() {
+fn empty_member_stops_waiting_for_a_rebuild_when_its_peer_is_also_restoring() {
     let reporter =
         Some(storage::Reporter { id: id(2), address: "b:1".into(), newer: Newer::There });
     let fence = Some(Fence { reason: FenceReason::Emptied, contacts: Vec::new(), reporter });
@@ -137,7 +137,7 @@ fn fenced_empty_member_is_unfenced_when_it_and_its_peer_both_wait_to_restore() {
 }
 
 #[test]
-fn start_with_raft_restore_is_refused_when_the_cluster_already_formed_empty() {
+fn restore_is_refused_when_the_member_has_already_formed_an_empty_cluster() {
     for (more, revision, expected) in
         [(AUTO, 1, refuses(Cause::RestoreIgnored)), (AUTO, 2, warned(serves())), ("", 1, serves())]
     {
@@ -149,7 +149,7 @@ fn start_with_raft_restore_is_refused_when_the_cluster_already_formed_empty() {
 }
 
 #[test]
-fn error_advises_how_to_finish_the_restore_when_raft_restore_is_already_set() {
+fn start_error_lists_the_remaining_restore_steps_when_a_backup_is_configured() {
     let unaccepted = Cause::NotAccepted { is_lost: true, failures: Vec::new(), refused: None };
     for (variables, cause, step) in [
         (
@@ -177,7 +177,7 @@ fn error_advises_how_to_finish_the_restore_when_raft_restore_is_already_set() {
 }
 
 #[test]
-fn only_a_member_that_does_not_answer_is_replaced() {
+fn joining_node_replaces_a_member_only_if_that_member_is_unreachable() {
     let join_target = Report { id: id(1), ..member() };
     let reaches_second = Report { reached: [id(2)].into(), ..join_target.clone() };
     let replaces_second = cluster_act(ClusterAct::Join {
