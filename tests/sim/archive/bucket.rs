@@ -23,7 +23,8 @@ pub struct Server {
     pub lifetime: Cell<Duration>,
     /// How long the upload of each `.part` object takes.
     pub part_delay: Cell<Duration>,
-    /// Whether an unencrypted object may follow an encrypted one.
+    /// Whether the test allows an unencrypted upload after an encrypted one. If false, the bucket
+    /// panics on such an upload.
     pub expects_plain_text: Cell<bool>,
     pub puts: Cell<u64>,
     /// The number of list requests. Each page counts as one request, as on an S3 bill.
@@ -36,8 +37,8 @@ pub struct Server {
     rng: RefCell<Rng>,
 }
 
-/// A client of the bucket. The test's own checks use a client without `meets_faults`, whose
-/// requests neither fail nor take time.
+/// A client of the simulated bucket. If `meets_faults` is false, its requests neither fail nor take
+/// time. The test uses such a client for its own checks.
 pub struct Client {
     pub server: Rc<Server>,
     pub meets_faults: bool,

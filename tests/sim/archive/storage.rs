@@ -11,7 +11,7 @@ use raft_node::kv::{Command, CompactionRequest, PutRequest};
 use super::world::World;
 use super::{Outcome, simulate};
 
-pub fn full_bucket_expires_its_old_objects() -> Outcome {
+pub fn archiver_deletes_expired_objects_even_when_the_bucket_is_full() -> Outcome {
     simulate(3, async |mut world| {
         // With the smaller size, the buffer of entries awaiting upload overflows while the bucket
         // is full. That leaves a gap, after which the archive needs a new base snapshot.

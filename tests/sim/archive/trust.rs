@@ -14,7 +14,7 @@ fn reports(world: &World, id: usize, words: &str) -> bool {
     world.report(id).error.is_some_and(|error| error.contains(words))
 }
 
-pub fn new_history_without_the_key_uploads_nothing() -> Outcome {
+pub fn cluster_without_the_key_uploads_nothing_to_an_encrypted_archive() -> Outcome {
     simulate(1, async |mut world| {
         let key = "1".repeat(64);
         world.key_file.clone_from(&key);
@@ -45,7 +45,7 @@ pub fn new_history_without_the_key_uploads_nothing() -> Outcome {
     })
 }
 
-pub fn followers_report_a_key_that_they_lack() -> Outcome {
+pub fn follower_reports_an_error_when_it_lacks_the_archive_encryption_key() -> Outcome {
     simulate(1, async |mut world| {
         let (key, other) = ("1".repeat(64), "2".repeat(64));
         world.key_file.clone_from(&key);
@@ -131,9 +131,9 @@ pub fn restore_selects_the_successor_of_a_stopped_cluster_by_default() -> Outcom
     })
 }
 
-/// The leader's clock is wrong for less time than the size of its error, for example 12 s off for
-/// under 12 s. Longer errors are not tested, because a restore cannot detect them: timestamps would
-/// increase normally around some target times.
+/// The leader's clock is wrong only briefly: for example, it is 12 s off for less than 12 s. Errors
+/// that last longer are not tested. A restore cannot detect them, because the timestamps around
+/// some target times would look normal.
 pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
     simulate(24, async |mut world| {
         world.settings.interval = Duration::from_millis(world.rng.pick(&[300, 1000, 5000]));

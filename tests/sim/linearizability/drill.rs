@@ -135,8 +135,8 @@ fn drill_probe_finds_the_same_violations_as_the_checkers() {
     let outcome = TestRunner::new(config).run(&plans(), |plans| {
         let (stale, by_revisions, by_values) = verdicts(&plans);
         prop_assert_eq!(stale == 0, by_revisions == Verdict::Linearizable, "{:?}", by_revisions);
-        // Check only one direction here, because the register checker misses some violations: the
-        // probe's ledger must find every violation that this checker finds.
+        // The probe must find every violation that the register checker finds. The reverse is not
+        // required, because that checker misses some violations.
         let is_violation = matches!(by_values, Verdict::Violation(_));
         prop_assert!(!is_violation || stale > 0, "{:?}", by_values);
         let count = if stale == 0 { &sound } else { &broken };

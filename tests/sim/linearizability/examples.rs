@@ -1,4 +1,4 @@
-//! Small hand-written histories that the checkers must accept or reject.
+//! Tests the linearizability checkers with small hand-written histories.
 
 use bytes::Bytes;
 use harness::checkers::{
@@ -163,11 +163,11 @@ fn writes_out_of_real_time_order_are_rejected() {
     two_writes().get((40, 50), 3, A).fails_both_checks();
 }
 
-fn two_writes_of_one_revision_are_rejected() {
+fn checker_rejects_two_writes_with_the_same_revision() {
     two_writes().put((20, 30), "other", "x", 3).fails_revision_check();
 }
 
-fn revision_without_write_is_rejected() {
+fn checker_rejects_a_revision_that_no_write_created() {
     two_writes().put((40, 50), "k", "c", 5).fails_revision_check();
 }
 
@@ -308,7 +308,7 @@ fn unanswered_compare_and_swap_applies_only_while_its_comparison_holds() {
     example().get((31, 40), 3, B).get((50, 60), 4, C).fails_both_checks();
 }
 
-fn only_compacted_revisions_may_be_refused() {
+fn checker_accepts_a_compacted_error_only_for_a_compacted_revision() {
     let past = |revision| RangeRequest { key: bytes("k"), revision, ..RangeRequest::default() };
     let read = |revision| Request::Range(past(revision), Freshness::Linearizable);
     let refused = |error| Answer::Refused { error, revision: None };
@@ -337,7 +337,7 @@ fn search_that_exceeds_its_budget_is_undecided() {
     assert!(matches!(verdict, Verdict::Undecided(_)), "{verdict:?}");
 }
 
-fn violation_names_key_and_nearby_responses() {
+fn violation_report_names_the_key_and_omits_later_operations() {
     let example = two_writes().get((31, 40), 2, A).put((50, 60), "k", "later", 4);
     let Verdict::Violation(what) = register::check(&example.0) else {
         panic!("the stale read was not reported");
@@ -374,8 +374,8 @@ trials![
     read_of_future_write_is_rejected,
     read_of_unwritten_value_is_rejected,
     writes_out_of_real_time_order_are_rejected,
-    two_writes_of_one_revision_are_rejected,
-    revision_without_write_is_rejected,
+    checker_rejects_two_writes_with_the_same_revision,
+    checker_rejects_a_revision_that_no_write_created,
     unanswered_write_takes_effect_at_most_once,
     unanswered_write_has_no_effect_before_its_call,
     definitely_refused_write_has_no_effect,
@@ -387,8 +387,8 @@ trials![
     compare_and_swap_writes_if_and_only_if_its_comparison_holds,
     partial_transaction_is_rejected,
     unanswered_compare_and_swap_applies_only_while_its_comparison_holds,
-    only_compacted_revisions_may_be_refused,
+    checker_accepts_a_compacted_error_only_for_a_compacted_revision,
     search_that_exceeds_its_budget_is_undecided,
-    violation_names_key_and_nearby_responses,
+    violation_report_names_the_key_and_omits_later_operations,
     historical_reads_disambiguate_unanswered_writes,
 ];

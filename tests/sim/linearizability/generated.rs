@@ -1,5 +1,5 @@
-//! Random histories of the production store: both checkers accept them, and reject them after one
-//! response is changed.
+//! Tests both checkers with random histories of the production store. They must accept each
+//! history, and reject it once one response is altered.
 
 use harness::checkers::{Verdict, register, revisions};
 use harness::sweep;

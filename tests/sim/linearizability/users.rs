@@ -1,5 +1,4 @@
-//! Hand-written histories in which users gain and lose permissions. The revision checker must
-//! accept or reject each one.
+//! Tests the revision checker with hand-written histories in which users gain and lose permissions.
 
 use bytes::Bytes;
 use harness::checkers::{
@@ -143,7 +142,7 @@ fn correct_permissions_and_denials_are_accepted() {
         .holds();
 }
 
-fn write_after_revocation_is_rejected() {
+fn checker_rejects_a_write_after_the_permission_was_revoked() {
     let example = || Example::new().administer((20, 30), revoke());
     example().put((31, 40), user("root")).holds();
     example().put((31, 40), user("ann")).breaks();
@@ -153,7 +152,7 @@ fn a_write_before_the_revocation_may_be_answered_after_it() {
     Example::new().put((25, 40), user("ann")).administer((20, 30), revoke()).holds();
 }
 
-fn read_after_revocation_is_rejected_unless_stale() {
+fn checker_rejects_a_linearizable_read_after_the_permission_was_revoked() {
     let example = || Example::new().put((10, 11), user("ann")).administer((20, 30), revoke());
     example().get((25, 40), user("ann"), FRESH).holds();
     example().get((31, 40), user("ann"), FRESH).breaks();
@@ -161,7 +160,7 @@ fn read_after_revocation_is_rejected_unless_stale() {
     example().get((31, 40), user("bob"), Freshness::Serializable).breaks();
 }
 
-fn denial_after_grant_is_rejected() {
+fn checker_rejects_a_permission_error_after_the_permission_was_granted() {
     let example = || Example::new().administer((10, 11), revoke());
     let refused = |example: Example, span| {
         example.refused(span, user("ann"), Request::Write(put()), Error::PermissionDenied)
@@ -170,7 +169,7 @@ fn denial_after_grant_is_rejected() {
     refused(example().administer((20, 30), grant("ann", "r")), (31, 40)).breaks();
 }
 
-fn unanswered_auth_change_applies_once_observed() {
+fn checker_treats_an_unanswered_grant_as_applied_once_a_response_shows_it() {
     let grant = || Request::Write(Command::Auth(grant("ann", "r")));
     let example = || {
         let mut example = Example::new().administer((10, 11), revoke());
@@ -186,7 +185,8 @@ fn unanswered_auth_change_applies_once_observed() {
     let mut observed = example();
     let request = self::grant("ann", "r");
     observed.accounts.change(&request).expect("the auth change is valid");
-    // The repeated request changes nothing, and reports the existing state.
+    // Repeating the grant changes nothing, but its response reveals that the first grant was
+    // applied.
     let response = AuthResponse {
         revision: observed.revision,
         auth_revision: observed.accounts.revision(),
@@ -206,7 +206,7 @@ fn anonymous_requests_pass_only_while_auth_is_off() {
         .holds();
 }
 
-fn comparison_of_unreadable_key_is_rejected() {
+fn checker_rejects_a_transaction_that_compares_a_key_without_permission() {
     let compare = |key: &'static str| TxnRequest {
         compare: vec![Compare {
             key: key.into(),
@@ -232,12 +232,12 @@ fn auth_changes_are_not_checked_without_log() {
 
 trials![
     correct_permissions_and_denials_are_accepted,
-    write_after_revocation_is_rejected,
+    checker_rejects_a_write_after_the_permission_was_revoked,
     a_write_before_the_revocation_may_be_answered_after_it,
-    read_after_revocation_is_rejected_unless_stale,
-    denial_after_grant_is_rejected,
-    unanswered_auth_change_applies_once_observed,
+    checker_rejects_a_linearizable_read_after_the_permission_was_revoked,
+    checker_rejects_a_permission_error_after_the_permission_was_granted,
+    checker_treats_an_unanswered_grant_as_applied_once_a_response_shows_it,
     anonymous_requests_pass_only_while_auth_is_off,
-    comparison_of_unreadable_key_is_rejected,
+    checker_rejects_a_transaction_that_compares_a_key_without_permission,
     auth_changes_are_not_checked_without_log,
 ];

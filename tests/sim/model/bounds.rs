@@ -133,7 +133,8 @@ pub struct Rules {
     pub keeps_stale: bool,
     /// Whether each append carries at most one entry.
     pub single_entries: bool,
-    /// The number of votes besides its own that a candidate gets in a one-step election.
+    /// How many votes a candidate gets from other members, when an election is modelled as one
+    /// step.
     pub helpers: RangeInclusive<u32>,
     pub terms_max: u64,
     pub in_flight_max: usize,

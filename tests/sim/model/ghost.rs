@@ -50,7 +50,7 @@ impl Ghost {
         self.still_durable(servers, initial)?;
         let base = &server.planned.base;
         check(
-            // A joining member has no configuration until it has a log.
+            // Skip a server without a snapshot: a joining member has no configuration yet.
             base.last.index == Index(0)
                 || base.config == *self.committed.configuration_at(base.last.index, initial),
             "a snapshot's membership is that of its last entry",

@@ -47,7 +47,7 @@ pub struct Interned {
 #[derive(Debug)]
 pub struct Packet {
     pub message: Message,
-    /// The data directory of its sender.
+    /// The id of the sender's data directory.
     pub directory: DirectoryId,
     pub fingerprints: Vec<Fingerprint>,
 }

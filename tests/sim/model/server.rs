@@ -53,7 +53,7 @@ pub enum Input {
     Tick,
     /// A tick of a leader.
     Heartbeat,
-    /// The leader ticks without receiving responses until it steps down.
+    /// The leader gets no responses, and time passes until it steps down.
     Silence,
     Propose,
     Read,
@@ -78,7 +78,7 @@ pub enum Input {
     },
 }
 
-/// The externally visible effects of a reaction.
+/// An externally visible effect of a server's handling of one input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Proposed,
@@ -286,7 +286,7 @@ impl Reaction {
         true
     }
 
-    /// Performs the core's requests, until there are no more.
+    /// Carries out the work that the Raft core requests, until none is left.
     fn settle(&mut self, rules: &Rules) -> Checked<()> {
         let Self { server, sent, events } = self;
         loop {

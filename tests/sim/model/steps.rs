@@ -65,7 +65,8 @@ fn monotone(before: &Server, input: &Input, after: &Server) -> Checked {
     Watermarks::of(&before.node).advance(&after.node)
 }
 
-/// Checks that the log in memory equals the result of the pending writes, membership included.
+/// Checks that the in-memory log and membership equal what the disk will hold once all pending
+/// writes are done.
 fn log_in_memory(server: &Server) -> Checked {
     let Server { node, planned, .. } = server;
     let same = node.last_index() == planned.last().index

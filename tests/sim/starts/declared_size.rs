@@ -129,7 +129,7 @@ impl Set {
     }
 }
 
-pub fn voters_follow_the_declared_size() -> Result<(), Failed> {
+pub fn number_of_voters_converges_to_the_statefulset_size() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = Set::with_declaration(seed, 3)?;
         let sizes = [[5, 3, 1], [1, 2, 1], [4, 2, 5], [5, 1, 3]][seed as usize % 4];

@@ -173,8 +173,8 @@ impl World {
         for other in quorum {
             let EtcdData { member_id, writes, .. } =
                 Arc::unwrap_or_clone(self.running_etcd(*other).expect("the host runs etcd"));
-            // If this member had a diverged history, replication overwrites it, so excuse its
-            // writes as lost. etcd itself can diverge unnoticed after disk losses, which is not
+            // Replication overwrites a diverged history, so record this member's writes as
+            // acceptably lost. etcd itself can diverge unnoticed after disk losses, which is not
             // raft-node's fault.
             if writes.first() != data.writes.first() {
                 self.ledger.lost.extend(writes);

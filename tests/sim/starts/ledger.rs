@@ -22,8 +22,8 @@ use super::machine::process::{Reporter, TICK_MS};
 use super::store::{self, Write, Writes};
 use super::world::World;
 
-/// How long a cluster that formed empty may still acknowledge writes after a member has seen
-/// existing data (invariant 2). This allows for writes in flight.
+/// A cluster that formed empty must stop serving once a member learns of existing data (invariant
+/// 2). Writes in flight may still be acknowledged for this long.
 const GRACE_TICKS: u64 = 100 / TICK_MS;
 
 #[derive(Default)]
@@ -156,7 +156,8 @@ impl World {
         }
     }
 
-    /// Checks that the survey had a valid reason to fence the running host `at` (invariant 1).
+    /// Checks invariant 1 when host `at` is stopped for a conflict with a peer's history: the
+    /// peer's report must justify the stop.
     pub(super) fn check_stop(&mut self, at: usize, reason: FenceReason) {
         let process = self.process(at);
         let Some(Reporter { host: reporter, stops_serving_voter: true }) =

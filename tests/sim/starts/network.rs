@@ -174,9 +174,9 @@ impl World {
         report: &Report,
     ) -> Report {
         let now = self.now;
-        // Record that host `at` has seen existing data (invariant 2 in `ledger`). Skip a sender
-        // whose cluster has other initial settings, because it looks unrelated. Exception: a
-        // restored cluster always counts when it answers a request from `at`.
+        // Record that host `at` now knows that the sender has data (invariant 2 in `ledger`). A
+        // sender with other initial cluster settings looks unrelated, so it does not count.
+        // However, a response from a restored cluster always counts.
         let is_restored = report.family != Some(report.cluster_id);
         let families = report.family.zip(self.process(at).settings.lineage.family);
         let is_unrelated = (from == ReportSource::Called || !is_restored)
@@ -185,8 +185,9 @@ impl World {
             self.hear(at, sender);
         }
         let process = self.process_mut(at);
-        // Exempt a sender whose own history was superseded from the rule against fencing serving
-        // voters (invariant 1 in `ledger`). Such a sender only passes on another member's report.
+        // Invariant 1 in `ledger` restricts which reports may stop a serving voter. It does not
+        // apply if the sender's own history was superseded, because such a sender only relays
+        // another member's report.
         let stops_serving_voter = process.is_ready() && report.superseded_by.is_none();
         let local = process.local(report.probe.map_or(LATEST, |probe| probe.id.index), now);
         let finding = process.survey.on_report(&local, from, report);

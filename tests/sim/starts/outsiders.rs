@@ -1,6 +1,7 @@
-//! Scenarios in which the survey must not stop a healthy cluster: contact with other clusters,
-//! restores, forced clones, and restarts with intact data. Host `n` is member `n + 1` of the blue
-//! cluster. Hosts of the second, green cluster are added after those.
+//! Tests that the detection of conflicting histories never stops a healthy cluster. The scenarios
+//! cover contact with other clusters, restores, forced clones, and restarts with intact data. Host
+//! `n` is member `n + 1` of the first ("blue") cluster. Hosts of the second ("green") cluster
+//! follow.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{Finding, Formation, Stall};

@@ -32,8 +32,8 @@ impl World {
         surveys.insert(address, Surveyed { tick, count, occupant, stale_since: None });
     }
 
-    /// Checks that host `at` has promptly surveyed each address whose process or report has changed
-    /// (invariants 8 and 9). Call this after the host has run the surveys that were due.
+    /// Checks that host `at` promptly polled each peer whose process or reported state has changed
+    /// (invariants 8 and 9). Call this after the host has sent the polls that were due.
     pub(super) fn check_pace(&mut self, at: usize, log: &LogView) {
         let now = self.now;
         for address in self.process(at).survey.addresses(log) {
@@ -77,7 +77,7 @@ impl World {
 
 /// Expects 12 surveys in 10 s, even while clients write: each of three members calls its two peers
 /// twice, and never calls itself.
-pub fn steady_cluster_surveys_rarely() -> Result<(), Failed> {
+pub fn members_of_a_stable_cluster_poll_each_peer_twice_in_ten_seconds() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         world.calm_down()?;

@@ -1,4 +1,4 @@
-//! Scenarios from the lifecycle of a `StatefulSet`. Host `n` is the set's pod `n`, counted from 0.
+//! Tests the lifecycle of a `StatefulSet`. Host `n` is the set's pod `n`, counted from 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -268,7 +268,7 @@ pub fn removed_member_returns_only_in_a_new_pod() -> Result<(), Failed> {
 
 /// Scales to three, five, three and five pods. At each size, all pods stop and some lose their
 /// volumes.
-pub fn empty_volumes_never_outvote_data() -> Result<(), Failed> {
+pub fn pods_with_empty_volumes_never_displace_the_existing_data() -> Result<(), Failed> {
     with_seeds(seeds() / 2, |seed| {
         let (initial_replicas, replicas) = [(1, 1), (3, 3), (1, 3), (2, 2)][seed as usize % 4];
         let mut set = Set::install(seed, initial_replicas, replicas)?;

@@ -1,4 +1,4 @@
-//! Clusters of random shapes, in which random sets of directories are emptied, rolled back and
+//! Tests clusters of random sizes, in which random data directories are emptied, rolled back and
 //! cloned.
 
 use harness::sweep;
@@ -51,7 +51,8 @@ fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     Ok((world, members))
 }
 
-/// Checks that every ready member of the blue cluster has the first `count` acknowledged writes.
+/// Checks that every ready member of the main cluster (`Color::Blue`) has the first `count`
+/// acknowledged writes.
 pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Failed> {
     for at in world.ready().into_iter().filter(|at| world.hosts[*at].color == Color::Blue) {
         let lost = world.writes(0)[..count].iter().filter(|write| !world.process(at).has(**write));

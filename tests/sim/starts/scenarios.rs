@@ -1,4 +1,4 @@
-//! One scenario for each startup rule. Host `n` is member `n + 1`.
+//! Tests each startup rule with one scenario. Host `n` is member `n + 1`.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{Finding, Formation};

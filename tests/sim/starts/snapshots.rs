@@ -1,5 +1,5 @@
-//! Scenarios in which all members are rolled back to volume snapshots. The newest snapshot belongs
-//! to a member that plain Raft would not elect, such as a learner.
+//! Tests the rollback of all members to volume snapshots. The newest snapshot belongs to a member
+//! that plain Raft would not elect, such as a learner.
 
 use libtest_mimic::Failed;
 use raft_node::node::Event;

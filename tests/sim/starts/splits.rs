@@ -20,9 +20,9 @@ use super::machine::process::{LATEST, Process, TICK_MS};
 use super::store::SOUND;
 use super::world::World;
 
-/// How long two diverged clusters may both keep serving after they reach each other. It exceeds the
-/// members' grace period, in which they check whether the other cluster was forced from a mere
-/// clone.
+/// How long two diverged clusters may both keep serving after they reach each other. Members first
+/// spend a grace period checking whether the other cluster came from a cloned volume, so this limit
+/// is longer than that period.
 const MEETING_TICKS: u64 = 8000 / TICK_MS;
 /// Two hosts count as out of contact if they have exchanged no survey report for this long. This
 /// exceeds the interval at which a voter is polled.
@@ -60,7 +60,7 @@ struct Forced {
     origin_ms: u64,
 }
 
-/// The range of ticks in which two hosts of diverged clusters both served while in contact.
+/// The period during which two hosts of diverged clusters were in contact, yet both kept serving.
 struct Meeting {
     first: u64,
     latest: u64,
@@ -181,8 +181,9 @@ impl World {
         }
     }
 
-    /// Checks that diverged hosts do not both keep serving (invariant 5), after host `at` has
-    /// surveyed host `to`. `is_listed` is whether `at` lists the address of `to` for a member.
+    /// Checks that two hosts with diverged histories do not both keep serving (invariant 5). Called
+    /// after host `at` has polled host `to`. `is_listed` says whether the polled address is in the
+    /// polling host's member list.
     pub(super) fn check_meeting(&mut self, at: usize, to: usize, is_listed: bool) {
         let (caller, target, now) = (self.process(at), self.process(to), self.now);
         let have_common_past = caller.commands.first() == target.commands.first();
@@ -225,9 +226,10 @@ impl World {
         {
             return do_both_report && caller.settings.cluster_id == target.settings.cluster_id;
         }
-        // Clusters that look unrelated may both keep serving, provided that both log the contact. A
-        // backup does not name its source cluster. So a restored cluster looks unrelated if it has
-        // other initial members and an address that the caller does not list.
+        // Two clusters that seem unrelated to each other may both keep serving, if both log the
+        // contact. Even a restored cluster can seem unrelated to its source, because a backup does
+        // not name the source. This happens if it has other initial members, and runs at an address
+        // that the caller does not list.
         let look_unrelated =
             !is_listed && caller.settings.lineage.family != target.settings.lineage.family;
         do_both_report

@@ -140,7 +140,8 @@ fn take(
     Ok(Vec::new())
 }
 
-/// Rolls back a random subset of `members`, never including `keeper`. Returns the subset.
+/// Rolls back the volumes of a random subset of `members`, and returns that subset. The host
+/// `keeper` is never chosen.
 fn roll_back_some(world: &mut World, members: &[usize], keeper: usize) -> Vec<usize> {
     let mut some = members.to_vec();
     some.retain(|at| *at != keeper && !world.rng.one_in(3));

@@ -58,8 +58,8 @@ pub struct Host {
     /// Whether the host runs on a copy of another host's volume, for a drill or by mistake.
     pub is_copy: bool,
     pub sync_ticks: u64,
-    /// The tick at which the host first saw each history. A history is identified by its first
-    /// write.
+    /// The tick at which this host first learned of each cluster history (a sequence of writes).
+    /// The key is the history's first write.
     pub(super) heard: BTreeMap<Write, u64>,
     pub(super) next_start: u64,
 }
@@ -70,10 +70,12 @@ pub struct World {
     pub formation: Formation,
     /// Whether members answer surveys. If false, they act like a release without the survey.
     pub answers_surveys: bool,
-    /// The delay from a process's Raft connections to its first survey.
+    /// How many ticks a process waits, after opening its Raft connections, before it first polls
+    /// its peers for their histories.
     pub first_survey_ticks: u64,
     pub is_writing: bool,
-    /// On each turn of a host, its client writes with a probability of 1 in `write_odds`.
+    /// Each time a host runs its periodic tasks, its client writes with a probability of 1 in
+    /// `write_odds`.
     pub write_odds: u64,
     /// Whether to print the events of the run.
     pub is_traced: bool,
@@ -504,8 +506,9 @@ impl World {
             self.change(at, Change::Publish { id, attributes });
         }
         self.hear(at, at);
-        // A copy gets writes only in the operator simulation, where it runs in another namespace
-        // with its own clients. Elsewhere a copy models a drill, which has no clients.
+        // A host on a copied volume gets client writes only in the operator simulation, where it
+        // runs in another namespace with its own clients. In other tests it models a recovery
+        // drill, which has no clients.
         let has_clients = !self.hosts[at].is_copy || self.ledger.is_enabled;
         if self.is_writing && has_clients && self.is_ready(at) && self.rng.one_in(self.write_odds) {
             self.count += 1;

@@ -69,8 +69,8 @@ pub struct Process {
 #[derive(Clone, Copy)]
 pub struct Reporter {
     pub host: usize,
-    /// Whether the report stopped a serving voter. False if the sender only passed on another
-    /// member's report.
+    /// Whether this host's report stopped a voter that was serving clients. A report that the host
+    /// merely relayed from another member does not count.
     pub stops_serving_voter: bool,
 }
 
@@ -80,8 +80,8 @@ pub struct Surveyed {
     /// The number of surveys of this address so far.
     pub count: u64,
     pub occupant: Option<Occupant>,
-    /// The tick since which the recorded `occupant` has differed from the actual state at the
-    /// address.
+    /// The tick at which `occupant` became out of date, because the process at the address or its
+    /// state changed.
     pub stale_since: Option<u64>,
 }
 

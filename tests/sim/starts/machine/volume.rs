@@ -175,8 +175,8 @@ impl Volume {
         state.unsynced.clear();
     }
 
-    /// Runs `work`, and cuts the power once the `countdown` of operations has run out. Returns
-    /// `None` in that case.
+    /// Runs `work`, and cuts the power after `countdown` file operations. Returns `None` if the
+    /// power was cut.
     pub fn with_countdown<T>(
         &self,
         countdown: &mut Option<u64>,

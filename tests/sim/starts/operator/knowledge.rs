@@ -23,7 +23,8 @@ pub(super) struct Survivor {
 }
 
 impl Operator {
-    /// Whether this choice, from a remedy that host `at` printed, applies and can be carried out.
+    /// Whether the operator can follow this option from the error message of host `at`: its
+    /// condition holds, and its actions are possible.
     pub(super) fn is_open(&self, at: usize, Choice { when, actions }: &Choice) -> bool {
         let has_nothing_to_migrate = actions[0] == Action::Migrate
             && !self.hosts().iter().any(|host| self.world.hosts[*host].runs_etcd);

@@ -14,9 +14,9 @@ use super::Operator;
 use super::manual::{LOSS_OF_A_MAJORITY, RESTORE};
 
 impl Operator {
-    /// Follows the remedy in the log of one random host. Returns false if no log has an applicable
-    /// remedy. Serving members are skipped unless the operator has `waited`, because their
-    /// conflicts may resolve by themselves.
+    /// Follows the advice in the log of one random host. Returns false if no log has applicable
+    /// advice. Serving members are considered only if `waited` is true, because their conflicts may
+    /// resolve by themselves.
     pub(super) fn obey_one(&mut self, waited: bool) -> Result<bool, Failed> {
         let copies = (0..self.world.hosts.len()).filter(|at| self.world.hosts[*at].is_copy);
         let mut hosts: Vec<_> =
