@@ -113,7 +113,8 @@ impl EarlyServer {
             let is_due =
                 runtime.block_on(async { timeout(phase.delay(), &mut ended).await.is_err() });
             if is_due && let Err(error) = parts.serve(&runtime, ended) {
-                warn!(%error, "cannot serve health probes until the start is complete");
+                warn!(%error, "the temporary startup server failed: health probes get no \
+                    response until this member has started");
             }
             end_runtime(runtime);
         })?;

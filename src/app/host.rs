@@ -43,8 +43,8 @@ impl Host {
         matches!(self, Self::Process).then_some(quota_bytes)
     }
 
-    /// Whether this member's address is certainly unknown to every existing cluster. If so, the
-    /// member may form a new cluster at once, without waiting to be contacted by an existing one.
+    /// Whether the member may form a new cluster at once, without waiting to hear from an existing
+    /// cluster. That is safe only if no existing cluster can know this member's address.
     pub(crate) fn is_private(&self) -> bool {
         match self {
             Self::Process => testpoints::ENABLED && std::env::var_os(FORM_AT_ONCE).is_some(),

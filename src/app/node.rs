@@ -333,8 +333,8 @@ impl Node {
     }
 }
 
-/// Sets the members' names from the log. The local member's name comes from its settings instead,
-/// because the log may not contain it yet.
+/// Sets the members' names from the Raft log. The local member's name comes from its settings
+/// instead, because the log might not contain it yet.
 fn name_members(
     members: &Members,
     attributes: &Attributes,

@@ -157,8 +157,8 @@ impl TransferCalls for CallsByTransport {
             let calls = self.0.get().ok_or(RequestError::ConnectionLost)?;
             let outcome = calls.request_transfer(leader, Some(target)).await;
             outcome.map_err(|status| match status.code() {
-                // A leader of an earlier release accepts a transfer request only from its own
-                // clients.
+                // A leader of an earlier release refuses leadership transfer requests from peers.
+                // Report `NotLeader`, because the client has to ask that leader directly.
                 Code::Unimplemented | Code::PermissionDenied => RequestError::NotLeader,
                 _ => failure(&status),
             })

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn every_disk_error_has_a_remedy() {
+    fn every_disk_error_message_tells_the_operator_what_to_do() {
         let path = || PathBuf::from("/data/wal-0000000001");
         let io = |kind: io::ErrorKind| storage::Error::Io {
             path: path(),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn error_advises_restoring_a_directory_copy_when_the_only_member_is_damaged() {
+    fn corrupt_log_error_of_a_sole_member_advises_restoring_a_copy_of_its_directory() {
         let path = PathBuf::from("/data/wal-0000000001");
         let error = storage::Error::Corrupt { path, offset_bytes: 64, what: "rot".to_owned() };
         let text = remedies("2=node2:5001").on_start(&StartError::Storage(error));

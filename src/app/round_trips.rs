@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_network_and_its_recovery_are_each_reported_once() {
+    fn round_trip_monitor_reports_the_start_and_end_of_high_latency_once_each() {
         let samples = [(0, 900), (1000, 100), (2000, 110), (3000, 100), (4000, 60), (5000, 1)];
         let long = Change::Long(Duration::from_millis(100));
         assert_eq!(changes(&samples), [long, Change::ShortAgain]);

@@ -25,7 +25,7 @@ use super::starter::{Abort, Starter, Wait};
 pub fn run(config: &Config) -> ExitCode {
     match NodeConfig::of_view(config) {
         Ok(config) => run_full(&config),
-        // Print to stderr, because the caller may not have set up the log.
+        // Print to stderr, because the caller might not have set up logging.
         Err(why) => {
             log::print(&mut std::io::stderr(), &why);
             ExitCode::from(exit::CONFIGURATION)

@@ -210,7 +210,7 @@ fn transport_config(
 
 /// The threads of the client port.
 pub(super) struct Clients {
-    /// Dropping this stops accepting connections.
+    /// Dropping this sender makes the client port stop accepting connections.
     drain: Option<oneshot::Sender<()>>,
     /// Receives two signals: when the last request is answered, and when the traces are flushed.
     drained: thread_channel::Receiver<()>,
@@ -570,7 +570,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_thread_count_is_capped_unless_configured() {
+    fn default_number_of_client_threads_is_at_most_four() {
         assert_eq!([1, 2, 3, 5, 6, 64].map(|cores| client_threads(0, cores)), [1, 1, 2, 4, 4, 4]);
         assert_eq!(client_threads(15, 2), 15);
     }

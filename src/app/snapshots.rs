@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_snapshot_is_freed_on_a_blocking_thread() {
+    fn partly_received_snapshot_is_deleted_outside_the_event_loop() {
         let (disk, files, meta) = new_member();
         let before = disk.names();
         let runtime = Builder::new_current_thread().max_blocking_threads(1).build();

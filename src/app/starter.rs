@@ -120,8 +120,8 @@ impl<'a> Starter<'a> {
         }
     }
 
-    /// Stops a node whose `fence` requires a rebuild, and keeps its client port open for the next
-    /// node.
+    /// Stops a node whose data directory must be rebuilt, for the reason in `fence`. Keeps the
+    /// client port open for the node that starts after the rebuild.
     pub(super) fn abandon(&mut self, mut node: Node, fence: Fence) -> Result<(), StartError> {
         self.listeners = node.spare_listeners.take();
         self.start.on_fence(fence, node.abandon())

@@ -40,8 +40,8 @@ type Part = (&'static str, Box<dyn FnOnce() + Send>);
 pub(crate) enum Shutdown {
     /// The node transfers leadership and answers the in-flight requests, within this time.
     Graceful(Duration),
-    /// The node answers the in-flight requests, but does not transfer leadership, because its
-    /// directory is fenced.
+    /// The node answers the in-flight requests, but does not transfer leadership. Used when its
+    /// data directory is fenced (marked as unusable).
     Abandon,
     /// The node closes all connections at once.
     Abrupt,
@@ -54,7 +54,8 @@ impl Node {
         self.end(Shutdown::Graceful(grace));
     }
 
-    /// Stops a fenced node so that it can be rebuilt. Returns whether its store has any writes.
+    /// Stops a node whose data directory is fenced (marked as unusable), so that the directory can
+    /// be rebuilt. Returns whether the node's store has any writes.
     pub(super) fn abandon(self) -> bool {
         let handle = self.handle.clone();
         self.end(Shutdown::Abandon);
@@ -199,7 +200,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_mins(1);
 
     #[test]
-    fn stop_reports_a_hung_thread_instead_of_waiting_for_it() {
+    fn shutdown_reports_a_hung_thread_instead_of_waiting_for_it() {
         let (release, held) = channel::<()>();
         let wait_for_release = move || held.recv_timeout(TIMEOUT).unwrap_or_default();
         let hung: Part = ("hung", Box::new(wait_for_release));
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn hung_event_loop_does_not_block_the_stop() {
+    fn member_shuts_down_even_if_its_event_loop_hangs() {
         let (handle, _ends) = Handle::for_tests(Arc::default(), vec![]);
         while handle.requests().try_send(Event::Stop).is_ok() {}
         let (report_end, ended) = channel();
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn learner_does_not_count_as_a_possible_next_leader() {
+    fn shutdown_does_not_count_a_learner_as_a_possible_next_leader() {
         let member = |id, learner| Member {
             id: NodeId::new(id).expect("positive"),
             name: String::new(),
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_logs_the_known_leader() {
+    fn shutdown_log_message_names_the_current_leader() {
         let two = NodeId::new(2);
         let message =
             |led, leader| describe_leadership(led, leader).unwrap_or_else(|message| message);

@@ -7,8 +7,8 @@ use crate::config::{NodeConfig, Peer};
 use crate::raft::{Configuration, NodeId};
 use crate::start::Identity;
 
-/// Logs the warnings. `membership` is the present configuration in the log, which is empty in a
-/// node that has just joined.
+/// Logs a warning for each variable that has no effect. `membership` is the current configuration
+/// in the Raft log; it is empty in a node that has just joined.
 pub(super) fn warn_of(config: &NodeConfig, identity: &Identity, membership: &Configuration) {
     for (variable, why) in without_effect(config, identity, membership) {
         warn!(variable, why, "a variable has no effect");
@@ -23,7 +23,8 @@ fn without_effect(
     let own = identity.node_id();
     let mut found = Vec::new();
     let replaced = config.replaces.map(NodeId::from);
-    // Warn only if this node is a voter: a learner may still be about to replace the old member.
+    // Warn about `RAFT_REPLACES` only if this node is a voter. While it is a learner, the
+    // replacement of the old member may still be in progress.
     if let Some(old) = replaced.filter(|old| membership.is_member(*old))
         && membership.is_voter(own)
     {
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn warning_is_logged_when_the_replaces_variable_has_no_effect() {
+    fn member_warns_when_the_raft_replaces_setting_has_no_effect() {
         let config = config_of(&[
             ("RAFT_JOIN", "node1:5001"),
             ("RAFT_NODE_ID", "4"),
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_address_that_differs_from_the_log_gets_a_warning() {
+    fn member_warns_when_a_configured_peer_address_differs_from_that_in_the_raft_log() {
         let config = config_of(&[("RAFT_PEERS", "1=node1:5001,2=node2:5001")]);
         let mut membership = Configuration::of_voters([id(1), id(2)]);
         assert_eq!(variables(&config, &membership), [""; 0]);

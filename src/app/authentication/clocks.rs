@@ -26,7 +26,8 @@ const ASK_EVERY: Duration = Duration::from_mins(1);
 /// resolution of one second.
 const SKEW_MIN: Duration = Duration::from_secs(2);
 
-/// Bounds how much a fast clock can extend the lifetime of tokens on other members.
+/// The most that a token's timestamp may be ahead of the local clock. This limits how far a peer's
+/// fast clock can extend the lifetime of tokens.
 const SKEW_MAX: Duration = Duration::from_hours(1);
 
 /// The clocks of the other members.
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn token_timestamp_follows_a_peer_clock_up_to_an_hour_ahead() {
+    async fn auth_tokens_use_the_time_of_a_fast_peer_clock_capped_at_one_hour_ahead() {
         let minutes = Duration::from_mins;
         for (peer_min, lead_min) in [(0, 0), (10, 0), (16, 6), (1000, 60)] {
             let local_time = SystemTime::now();

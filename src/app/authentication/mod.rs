@@ -38,8 +38,8 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
 
-/// How often the token renewals are saved to disk within one token lifetime. A restart shortens a
-/// token's life by at most one write interval.
+/// How many times per token lifetime the token renewals are saved to disk. A restart shortens a
+/// token's life by at most the time between two saves.
 const SAVES_PER_TTL: u32 = 16;
 
 /// Checks the root password and the files for tokens and the audit log. They are needed only when
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_hashed_at_the_priority_of_the_process() {
+    fn password_hashing_threads_keep_the_cpu_priority_of_the_process() {
         let threads = start_password_threads().expect("the threads start");
         let (sender, priority) = channel();
         let work =

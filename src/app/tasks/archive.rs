@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn likely_mistakes_in_an_archive_path_are_detected() {
+    fn archive_path_check_flags_mistyped_urls_relative_paths_and_missing_mounts() {
         let device = |path: &Path| match path.to_str()? {
             "/" | "/mnt" => Some(1),
             "/data" => Some(2),

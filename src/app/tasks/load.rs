@@ -8,7 +8,8 @@ use crate::node::status::load::{CountedSample, SAMPLE_INTERVAL_MS};
 use crate::node::{CallSample, LoadSample, clock};
 use crate::telemetry::metrics::{Durations, Metrics, RpcName};
 
-/// Adds a sample to the member's history at the end of each interval.
+/// Records a sample of the client load at the end of each sampling interval, for the console's
+/// plots.
 pub(crate) async fn sample(operations: Server, metrics: Arc<Metrics>) {
     let handle = operations.handle();
     let mut sampler = Sampler::new(&metrics, clock::unix_ms());

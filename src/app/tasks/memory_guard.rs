@@ -33,8 +33,8 @@ const GRANTED_DIVISOR: u64 = 32;
 /// Client connections may always use this much memory: enough for a few of the largest requests.
 const GRANTED_BYTES_MIN: u64 = 8 << 20;
 
-/// The assumed maximum growth rate of memory use. The next check is scheduled before growth at this
-/// rate could reach the share of memory that must stay free.
+/// The assumed maximum growth rate of memory use. The guard schedules each check early enough that,
+/// at this rate, memory use cannot reach the reserve (the part of the limit that must stay free).
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 const PAUSE_MS_MIN: u64 = 5;
 const PAUSE_MS_MAX: u64 = 1000;
@@ -62,9 +62,9 @@ fn in_use_bytes(resident: &io::Result<u64>, sizes: &Sizes) -> u64 {
     *resident.as_ref().unwrap_or(&(IDLE_BYTES + sizes.used + sizes.held + sizes.extra_memory))
 }
 
-/// Logs an error if memory runs short while the data directory is loaded. Watches until the
-/// returned sender is dropped. The start continues after the error, because the limit may not be
-/// enforced, or the machine may have swap space.
+/// Watches memory use while the data directory is loaded, until the returned sender is dropped.
+/// Logs an error if memory runs short. The start continues anyway, because the limit might not be
+/// enforced, or the machine might have swap space.
 pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, SystemError> {
     let (loading, loaded) = mpsc::channel();
     let Some(limit_bytes) = config.memory_limit.bytes() else { return Ok(loading) };
@@ -131,7 +131,7 @@ struct Guard {
     resident: Resident,
     is_unreadable: Cell<bool>,
     sockets: SocketMemory,
-    /// The use of memory from which growth is measured.
+    /// The memory use that serves as the baseline when the guard measures growth.
     baseline_bytes: u64,
     logged: LogLimit<()>,
 }
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_use_is_estimated_from_the_store_if_it_cannot_be_read() {
+    fn memory_guard_estimates_usage_from_the_store_size_when_rss_is_unreadable() {
         let sizes = Sizes { used: 100, held: 20, extra_memory: 3, ..Sizes::default() };
         assert_eq!(in_use_bytes(&Ok(7), &sizes), 7);
         assert_eq!(in_use_bytes(&Err(io::ErrorKind::NotFound.into()), &sizes), IDLE_BYTES + 123);

@@ -1,5 +1,5 @@
-//! The port for probes and metrics (`RAFT_METRICS_LISTEN`). It serves no data, so it can be plain
-//! while the client port demands certificates.
+//! The port for probes and metrics (`RAFT_METRICS_LISTEN`). It serves no stored data, so it can use
+//! plain HTTP even if the client port requires certificates.
 
 use std::net::TcpListener;
 

@@ -34,9 +34,9 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        // A replica always publishes its attributes with the replica flag, because a leader of
-        // release 0.2.0 would otherwise drop the stored flag. This also restores a flag that was
-        // lost while the replica itself ran release 0.2.0.
+        // A replica always includes the replica flag in the attributes that it publishes. Otherwise
+        // a leader that runs release 0.2.0 would erase the stored flag. Publishing the flag also
+        // restores it if it was lost while this replica ran release 0.2.0.
         let is_replica =
             handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };

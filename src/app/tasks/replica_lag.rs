@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restarted_replica_knows_its_data_age_only_if_it_has_applied_the_saved_index() {
+    fn replica_staleness_is_unknown_after_a_restart_if_the_store_lags_its_saved_progress() {
         let recorded = ReplicaProgress { current_at_ms: 1000, revision: 7, index: Index(9) };
         for (applied, now_ms, expected) in [(9, 1500, Some(500)), (8, 1500, None), (9, 999, None)] {
             let reach = Reach { last: Index(9), applied: Index(applied) };

@@ -122,8 +122,8 @@ fn pause_after_damage(pause: Duration, was_damaged: bool, interval: Duration) ->
     next.min(interval)
 }
 
-/// The damage that would make a start fail. Files that change while they are read can look damaged,
-/// so only damage that is found twice counts.
+/// Lists the damage in the data directory that would make the next start fail. Only damage that is
+/// found twice counts, because a file can look damaged if it changes during a read.
 fn damages(disk: &RealDisk) -> Vec<String> {
     let read = || -> Result<Vec<String>, storage::Error> {
         for name in disk.list().unwrap_or_default() {
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scrub_backs_off_while_damage_persists() {
+    fn pause_between_disk_scrubs_grows_while_damage_persists() {
         const DAY: Duration = Duration::from_hours(24);
         let mut pause = DAY;
         let pauses = (0..30).map(|times| {

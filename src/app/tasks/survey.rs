@@ -133,7 +133,8 @@ struct Task {
     /// The findings (problems seen in peers' reports) that were logged, each with the id of the
     /// peer's process at that time. A finding is logged again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
-    /// While the member is unable to serve: since when, and the reason that was last logged.
+    /// When the member became unable to serve, and the reason that was last logged. `None` while it
+    /// can serve.
     stalled: Option<(Instant, Option<Stall>)>,
 }
 
@@ -267,13 +268,14 @@ impl Task {
             let (peer, addr) = (peer_report.id.get(), peer_report.address.as_str());
             let (own_last, peer_last) = (local.log.last, peer_report.last);
             let reason = fence.reason.as_str();
-            detail!(reason, peer, addr, %own_last, %peer_last, "a peer's report fences this node");
+            detail!(reason, peer, addr, %own_last, %peer_last,
+                "a peer's report shows that this node must stop serving its data");
         }
         Some(local)
     }
 
-    /// Records for the console whether the reporting peer is fenced. A fenced member exits, so only
-    /// the other members can show why it is gone.
+    /// Records whether the peer that sent `peer_report` is fenced (forbidden to serve its data). A
+    /// fenced peer exits, so only the other members' consoles can show why it is gone.
     fn record_fence(&self, finding: Option<Finding>, peer_report: &Report) {
         let handle = &self.member.handle;
         let mut members = handle.members().into_iter();
@@ -335,7 +337,9 @@ impl Task {
         if self.survey.on_rejection(by, Some(why)) {
             let meaning = match why {
                 PeerRejection::Removed => "this member was removed from the cluster",
-                PeerRejection::ClusterLeft => "the peer belongs to a forced new cluster",
+                PeerRejection::ClusterLeft => {
+                    "the peer belongs to a new cluster, created with RAFT_FORCE_NEW_CLUSTER"
+                }
                 PeerRejection::OtherDirectory => "the peer expects a different data directory",
                 PeerRejection::ClusterHasData => "the cluster has data that this member lacks",
             };
@@ -440,15 +444,16 @@ fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
         Finding::Forced => {
             "a process at an unknown address belongs to a cluster that was created with \
-             RAFT_FORCE_NEW_CLUSTER from the data of one of this cluster's members. The forced \
-             cluster counts as a copy and has to stop, unless that member stays absent from this \
-             cluster"
+             RAFT_FORCE_NEW_CLUSTER. It uses the data of a member of this cluster. If that member \
+             still takes part in this cluster, the forced cluster is only a copy and has to stop"
         }
         Finding::OtherHistory => {
             "a peer has another data directory than the one recorded for it, and has to stop. \
              The data here is kept: see \"Two histories\" in docs/recovery.md"
         }
-        Finding::Recreated => "a peer got a new data directory before this member had any data",
+        Finding::Recreated => {
+            "a peer got a new data directory. That is harmless, because this member has no data yet"
+        }
         Finding::RolledBack => {
             "a peer has returned with a log that holds less than it acknowledged: its volume was \
              rolled back, and it has to be rebuilt"

@@ -33,8 +33,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_mins(1);
 
-/// Starts a task that gives up leadership if this member's priority is 0, or one that requests
-/// leadership if its priority is raised.
+/// Starts the task that acts on this member's leadership priority. With priority 0, the task gives
+/// leadership away. With a raised priority, it requests leadership.
 pub(crate) fn start(
     runtime: &Runtime,
     config: &NodeConfig,

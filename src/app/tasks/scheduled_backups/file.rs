@@ -34,7 +34,7 @@ const RESERVE_BYTES_MAX: u64 = 4 << 30;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     /// The store could not be read completely.
-    #[error("the data cannot be read: {}", .0.message())]
+    #[error("could not read the store for the backup: {}", .0.message())]
     Store(Box<Status>),
     /// The directory cannot be used.
     #[error("{}: {source}", .path.display())]
@@ -249,8 +249,8 @@ pub(super) struct Writing {
     unix_s: i64,
     /// How many bytes must stay free on the file system.
     reserve_bytes: u64,
-    /// How many bytes are written between two syncs. A sync of the log may have to wait until this
-    /// many are flushed.
+    /// How many bytes of the backup are written between two syncs. A sync of the Raft log may have
+    /// to wait until that many bytes are flushed.
     pub(super) sync_interval_bytes: u64,
     unsynced_bytes: u64,
     is_finished: bool,
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_name_has_time_member_and_cluster() {
+    fn backup_file_name_contains_the_time_member_name_and_cluster_id() {
         let names = Names::new("node-1", 0xc1);
         let name = names.name(1_797_739_200);
         assert_eq!(name, "node-1-00000000000000c1-20261220T040000Z.db");
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_keeps_the_latest_and_ignores_foreign_files() {
+    fn backup_retention_deletes_only_the_oldest_backups_of_its_own_member() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("made/here");
         let names = Names::new("a", 1);
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_keeps_backups_that_once_had_a_higher_revision_than_the_store() {
+    fn backup_is_never_deleted_after_a_later_backup_has_a_lower_revision() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         for (unix_s, revision) in (1..).zip([7, 8, 9, 1, 2, 10, 11, 12]) {
             write(root.path(), &names, unix_s, revision);
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_keeps_backups_that_had_a_higher_revision_than_the_store_at_startup() {
+    fn backup_is_never_deleted_after_the_member_starts_at_a_lower_revision() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         let dir = root.path();
         assert_eq!(names.keep_ahead(&dir.join("missing"), 1).expect("no error"), None);
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_backup_gets_no_final_name() {
+    fn truncated_or_abandoned_backup_leaves_no_file() {
         let root = tempfile::tempdir().expect("a directory");
         let names = Names::new("a", 1);
         let begin = || Writing::begin(root.path(), &names, 10, root.path()).expect("begins");

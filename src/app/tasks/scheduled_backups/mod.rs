@@ -163,8 +163,8 @@ impl Backups {
     async fn keep_ahead(&self, revision: i64) -> Result<(), Error> {
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
         let ahead = file::run_blocking(move || match names.keep_ahead(&dir, revision)? {
-            // If the store is empty, its data may have been lost. Check backups with other cluster
-            // ids too, because a restored or forced cluster had a different id.
+            // An empty store may have lost its data. So also check the backups that have other
+            // cluster ids: a restore or a forced start may have changed the id before the loss.
             None if revision == EMPTY_REVISION => Ok(names.ahead_in_any_cluster(&dir, revision)),
             ahead => Ok(ahead),
         });
@@ -282,7 +282,7 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     #[test]
-    fn backups_of_members_are_staggered_within_the_interval() {
+    fn scheduled_backups_of_the_members_are_spread_over_the_backup_interval() {
         for members in 1..=5 {
             let turns = |rank| Turns { interval_ms: HOUR_MS, rank, members };
             let mut begins = Vec::new();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn overdue_backups_are_staggered() {
+    fn members_write_their_overdue_backups_at_different_times() {
         let after = |interval_ms, rank| Turns { interval_ms, rank, members: 3 }.catch_up_after();
         assert_eq!([0, 1, 2].map(|rank| after(HOUR_MS, rank).as_secs()), [0, 60, 120]);
         assert_eq!([0, 1, 2].map(|rank| after(3000, rank).as_secs()), [0, 1, 2]);
