@@ -67,7 +67,7 @@ pub(super) fn load_part(
     mut part: Bytes,
     loader: &mut SnapshotLoader,
 ) -> Result<u64, SnapshotError> {
-    let cut = || SnapshotError::Invalid("a snapshot part ends within a chunk");
+    let cut = || SnapshotError::Invalid("a part of the base snapshot is truncated");
     let size_bytes = part.try_get_u64_le().map_err(|_| cut())?;
     while !part.is_empty() {
         let length = part.try_get_u32_le().ok().map(|length| length as usize);

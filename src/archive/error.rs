@@ -100,7 +100,7 @@ pub enum Error {
     /// This history has no complete base snapshot, so it cannot be restored.
     #[error(
         "the base snapshot of history {0} is missing or incomplete. `raft-node archive list` \
-         shows what other histories restore"
+         shows what can be restored from the archive's other histories"
     )]
     NoBase(String),
     /// No history has a complete base snapshot.

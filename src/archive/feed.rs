@@ -58,7 +58,8 @@ pub struct Appender<'a> {
 }
 
 impl Feed {
-    /// An empty feed for the entries after `start`. `clock` gives milliseconds since 1970.
+    /// Creates an empty upload buffer for the entries after `start`. `clock` returns milliseconds
+    /// since 1970.
     pub fn new(
         start: Point,
         capacity_bytes: usize,
@@ -106,8 +107,8 @@ impl Feed {
         self.buffer.locked().confirmed_ms = time_ms;
     }
 
-    /// Builds the segment that follows the entry `index`. Returns `None` if `index` is outside the
-    /// feed.
+    /// Builds a segment from the buffered entries after `index`. Returns `None` if `index` is
+    /// outside the upload buffer.
     pub(super) fn read(&self, index: u64) -> Option<Segment> {
         let (start, blocks) = self.blocks_from(index)?;
         let mut segment = Segment { previous: Link::of_snapshot(start), records: Vec::new() };
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_upload_buffer_drops_only_its_oldest_entries() {
+    fn archive_upload_buffer_drops_only_its_oldest_entries_when_full() {
         let feed = Feed::new(Point::default(), 8000, || 5);
         let command = |index: u64| Bytes::from(vec![index as u8; 90]);
         for index in 1..=1000 {

@@ -27,7 +27,7 @@ pub struct Archive<B> {
 }
 
 impl Archive<ObjectStorage> {
-    /// Reads the key file and the credentials. Sends no request.
+    /// Opens the archive. This only reads the key file and the credentials, and sends no request.
     pub(crate) fn open(
         url: &ArchiveUrl,
         access: &ArchiveAccess,

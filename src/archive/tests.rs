@@ -30,7 +30,7 @@ async fn archive_in_format_1_is_restored_and_matches_its_recorded_hash() {
 }
 
 #[tokio::test]
-async fn replay_stops_at_the_memory_limit() {
+async fn archive_restore_fails_when_the_data_exceeds_the_memory_limit() {
     let failure = restored_fixture(Limits::offline(Some(30))).await.expect_err("too large");
     assert_eq!(failure.error, Error::TooLarge(20));
 }
@@ -48,7 +48,7 @@ fn history(number: u32, revisions: [i64; 2], minutes: [u64; 2]) -> Catalog {
 }
 
 #[test]
-fn restore_selects_a_history_only_when_the_choice_is_unambiguous() {
+fn restore_refuses_to_guess_when_several_archived_histories_match_the_target() {
     let restored = history(2, [1050, 1060], [61, 70]);
     let unbumped = history(2, [50, 60], [61, 70]);
     let emptied = history(2, [1, 300], [61, 70]);
@@ -85,7 +85,7 @@ fn restore_selects_a_history_only_when_the_choice_is_unambiguous() {
 }
 
 #[test]
-fn second_restore_gets_a_higher_revision_bump() {
+fn second_restore_from_an_archive_raises_the_revision_further_than_the_first() {
     let first = history(1, [1, 100], [0, 60]);
     assert_eq!(bump(std::slice::from_ref(&first), 50, Duration::ZERO), Some(1_000_000_000));
     let hours_into_2026 = |hours: u64| Duration::from_hours(490_896 + hours);
@@ -96,7 +96,7 @@ fn second_restore_gets_a_higher_revision_bump() {
 }
 
 #[test]
-fn clock_jumps_do_not_count_towards_the_age_of_a_segment() {
+fn archive_retention_ignores_clock_jumps_when_it_computes_segment_ages() {
     // Columns: the segments' timestamps, the age of the last segment, and the index of the newest
     // segment that is at least 30 ms old.
     for (stamps, newest_age_ms, expected) in [

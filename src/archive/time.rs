@@ -49,8 +49,8 @@ impl Span {
 
 pub(super) fn parse<Z: TimeZone>(raw: &str, now: &DateTime<Z>) -> Result<Span, &'static str> {
     let lower = raw.trim().to_ascii_lowercase();
-    // Parse an age from the original text, not the lower-case copy: `M` could mean minutes or
-    // months, and must be refused.
+    // Parse a relative time such as `10m` from the original text. In the lower-case copy, the
+    // ambiguous unit `M` (minutes or months) could not be refused.
     let age = &raw.trim()[..lower.strip_suffix("ago").unwrap_or(&lower).len()];
     if let Ok(age) = parse_duration(if lower == "now" { "0s" } else { age }) {
         let age_ms = age.as_millis().try_into().unwrap_or(i64::MAX);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_would_be_misread_is_refused() {
+    fn restore_time_parser_refuses_ambiguous_input_such_as_a_two_digit_year() {
         let now = DateTime::parse_from_rfc3339("2026-12-27T15:12:00+01:00").expect("a time");
         for (wrong, cause, nearest_valid) in [
             ("26-12-31", "four digits", "2026-12-31"),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn time_with_a_zone_takes_the_date_of_that_zone() {
+    fn restore_time_without_a_date_uses_the_current_date_in_the_given_time_zone() {
         let evening = DateTime::parse_from_rfc3339("2026-12-30T21:10:00-08:00").expect("a time");
         for (raw, expected) in [
             ("05:02Z", "2026-12-31T05:02:00.000Z"),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn parsed_time_is_an_interval_as_long_as_the_smallest_unit_typed() {
+    fn parsed_restore_time_covers_the_whole_second_minute_or_day_that_was_typed() {
         let now = DateTime::parse_from_rfc3339("2026-12-27T15:12:00+01:00").expect("a time");
         for (raw, expected) in [
             ("2026-12-27T05:57:26.907Z", "2026-12-27T05:57:26.907Z"),

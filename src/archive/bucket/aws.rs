@@ -43,8 +43,8 @@ fn has_any(set: &Variables, names: &[&str]) -> bool {
     names.iter().any(|name| set.contains_key(*name))
 }
 
-/// Whether the variables have keys or a web identity. Drops a session token without keys, because
-/// a token is valid only with the keys that it was issued for.
+/// Whether the AWS variables contain access keys or a web identity. If there are no access keys,
+/// removes any session token: a token is valid only with the keys that it was issued for.
 fn credentials_of_variables(set: &mut Variables) -> Result<bool, String> {
     let aliased = TOKEN_ALIASES.map(|alias| set.remove(alias)).into_iter().flatten().next();
     let token = set.remove(SESSION_TOKEN).or(aliased);
@@ -223,8 +223,8 @@ impl Profile {
         }
         Err(format!(
             "the AWS profile {:?} gets its credentials by {}, which raft-node does not support. \
-             Give a member access keys or a web identity. Before a one-off command, run: eval \
-             \"$(aws configure export-credentials --format env)\"",
+             For a cluster member, configure access keys or a web identity. Before a one-off \
+             command, run: eval \"$(aws configure export-credentials --format env)\"",
             self.name,
             found.join(" and ")
         ))
@@ -353,7 +353,7 @@ credential_process = fetch
     }
 
     #[test]
-    fn settings_have_the_same_precedence_as_in_the_aws_sdks() {
+    fn s3_settings_have_the_same_precedence_as_in_the_aws_sdks() {
         for (variables, expected) in [
             ("", "one - r1 -"),
             (KEYS, "own - r1 -"),
@@ -378,7 +378,7 @@ credential_process = fetch
     }
 
     #[test]
-    fn error_names_the_unsupported_or_incomplete_setting() {
+    fn aws_configuration_error_names_the_unsupported_or_incomplete_setting() {
         let keys_and = |more: &str| format!("{KEYS} {more}");
         for (variables, named, nearest_valid) in [
             ("PROFILE=role", "source_profile and role_arn", keys_and("PROFILE=role")),

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_quotes_nesting_and_duplicates_are_parsed() {
+    fn aws_config_parser_accepts_comments_quotes_and_nested_or_repeated_entries() {
         for (text, expected) in [
             ("\u{feff}[a]\r\nRegion = r\r\n", "[a]region=r"),
             ("[profile a] # staging\nregion=r", "[profile a]region=r"),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn error_gives_the_number_of_the_malformed_line() {
+    fn aws_config_parser_reports_the_number_of_a_malformed_line() {
         for (text, number) in [("[a]\nkey=1\n[b\nkey=2", 3), ("key=1", 1), ("[a]\n\nsecret", 3)] {
             assert_eq!(parse(text), Err(MalformedLine(number)), "{text:?}");
         }

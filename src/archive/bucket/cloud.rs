@@ -131,7 +131,7 @@ impl Target {
 }
 
 impl CloudBucket {
-    /// Checks the settings. Sends no request.
+    /// Creates the bucket client. This only validates the settings, and sends no request.
     pub(super) fn open(target: Target) -> Result<Self, String> {
         let client = Mutex::new(target.client(target.inputs(false)?)?);
         Ok(Self { target, client, received_bytes: AtomicU64::new(0) })

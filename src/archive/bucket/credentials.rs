@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_endpoint_region_and_token_are_refused() {
+    fn bucket_settings_with_an_invalid_endpoint_region_or_token_are_refused() {
         for (pair, is_valid) in [
             ("AWS_ENDPOINT_URL=minio:9000", false),
             ("AWS_ENDPOINT_URL=http://minio:99999", false),

@@ -68,9 +68,9 @@ impl Directory {
 }
 
 impl Place {
-    /// Fails if nothing is mounted at the recorded mount point. Otherwise records the current mount
-    /// point. The record holds a path, because the ids that `device` returns change with each
-    /// mount.
+    /// Fails if the archive's previously recorded mount point is no longer mounted. Otherwise
+    /// records the current mount point. It is recorded as a path, because device ids change with
+    /// each mount.
     fn check_mount(&self, device: impl Fn(&Path) -> Option<u64>) -> io::Result<()> {
         let Some(data_dir) = &self.data_dir else { return Ok(()) };
         let is_mount_point = |path: &Path| {
@@ -141,8 +141,8 @@ impl Place {
     }
 }
 
-/// Removes the unlocked temporary files in `folder`. A running writer that could not lock its file
-/// loses the file, and retries the upload.
+/// Removes the temporary files in `folder` that no writer has locked. This can remove the file of a
+/// live writer whose lock attempt failed; that writer then retries its upload.
 fn remove_abandoned(folder: &Path) {
     let names = names_in(folder).unwrap_or_default();
     for path in
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cleanup_removes_only_unlocked_temporary_files() {
+    async fn archive_directory_cleanup_removes_only_unlocked_temporary_files() {
         let root = tempfile::tempdir().expect("a folder");
         let folder = root.path().join("1-0000000000000001-00000001/state");
         fs::create_dir_all(&folder).expect("a folder");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn archive_directory_is_refused_while_its_recorded_mount_point_is_unmounted() {
+    fn archive_directory_is_refused_while_its_file_system_is_unmounted() {
         let data = tempfile::tempdir().expect("a folder");
         let check = |root: &str, device_of_mount: u64| {
             let directory = Directory::new(root.as_ref(), Some(data.path())).expect("a path");

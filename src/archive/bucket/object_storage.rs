@@ -15,7 +15,7 @@ pub(crate) enum ObjectStorage {
 }
 
 impl ObjectStorage {
-    /// Checks the settings. Sends no request.
+    /// Opens the archive's storage. This only validates the settings, and sends no request.
     pub(crate) fn open(
         url: &ArchiveUrl,
         access: &ArchiveAccess,

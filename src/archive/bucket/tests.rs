@@ -86,7 +86,7 @@ async fn checksum_is_sent_only_to_a_bucket_that_demands_it() {
 }
 
 #[tokio::test]
-async fn credentials_are_reloaded_only_from_a_complete_file() {
+async fn bucket_client_reloads_credentials_only_from_a_completely_written_file() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s");
     std::fs::write(&file, keys("old")).expect("a write");
@@ -102,7 +102,7 @@ async fn credentials_are_reloaded_only_from_a_complete_file() {
 }
 
 #[tokio::test]
-async fn error_names_the_server_but_no_password() {
+async fn bucket_error_names_the_server_without_the_password_in_its_url() {
     let address = serve(|_| 403, || ());
     let bucket = open(&format!("gate:hun%40ter2@{address}"), &KEYS, member());
     let errors = [bucket.put("a", BODY.into()).await.err(), bucket.folders().await.err()];
@@ -112,7 +112,7 @@ async fn error_names_the_server_but_no_password() {
 }
 
 #[tokio::test]
-async fn restore_retries_more_often_than_the_uploader() {
+async fn bucket_client_allows_more_retries_for_a_restore_than_for_the_uploader() {
     for (usage, is_read) in [(member(), false), (Usage::Restore, true)] {
         let mut statuses = [503; 5].into_iter();
         let bucket = open(&serve(move |_| statuses.next().unwrap_or(200), || ()), &KEYS, usage);

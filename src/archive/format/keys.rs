@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_has_the_same_id_in_hex_and_base64() {
+    fn encryption_key_has_the_same_id_whether_written_in_hex_or_base64() {
         let (hex, base64) = ("ab".repeat(32), STANDARD.encode([0xab; 32]));
         let id = |text: &str| Keys::parse(text).expect("a key").current().0;
         for text in [
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_key_file_is_refused_and_not_quoted() {
+    fn invalid_encryption_key_file_is_refused_without_revealing_its_content() {
         for text in ["", "# nothing\n", "abab", &"ab".repeat(31), &"é".repeat(32)] {
             let why = Keys::parse(text).expect_err(text);
             assert!(why.contains("openssl rand") && !why.contains("abab"), "{why}");

@@ -14,13 +14,14 @@ pub(crate) const STATE: &str = "state";
 /// The subfolder of a history that records which other histories were written at the same time.
 pub(crate) const OVERLAPS: &str = "overlaps";
 
-/// Identifies the data directory of the member that uploads. This id distinguishes two clusters
-/// that have the same cluster id, because a member knows only the directories of its own cluster.
+/// The id of an archive writer, derived from the uploading member's data directory. A member knows
+/// only the writer ids of its own cluster, so it can recognise uploads from another cluster with
+/// the same cluster id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Writer(pub u32);
 
-/// The folder for one sequence of log entries. A cluster that is restored, emptied or rolled back
-/// begins another history.
+/// A history: the archive folder that holds one sequence of log entries. A cluster begins a new
+/// history when it is restored, emptied or rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct History {
     /// The sequence number of the history within the archive, starting at 1.

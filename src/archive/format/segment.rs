@@ -34,7 +34,8 @@ pub(crate) struct ArchivedEntry {
     /// When the uploading member applied the entry.
     #[prost(uint64, tag = "3")]
     pub(crate) applied_ms: u64,
-    /// How much earlier the entry may have been committed; 0 if the time is exact.
+    /// How long before `applied_ms` the entry may have been committed. 0 if the commit time is
+    /// known exactly.
     #[prost(uint64, tag = "4")]
     pub(crate) uncertainty_ms: u64,
     /// The encoded command. Empty for an entry that only concerns Raft.

@@ -19,7 +19,7 @@ use crate::kv::{EventKind, KeyValue, Principal, Store};
 use super::replay::{Applied, Limits, Replay, Restored};
 use super::target::Target;
 
-/// The changes to list. Both ends are included.
+/// The range of revisions or times whose key changes are listed. Both ends are included.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Window {
     /// The start of the window, or `None` for the beginning of the history.

@@ -26,8 +26,8 @@ const UNSTAMPED_MS_MAX: u64 = 65_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Stamp {
     at: Point,
-    /// Whether the timestamp comes from a segment's name, and so was taken after the entry `at`.
-    /// Otherwise it is the entry's own timestamp.
+    /// True if the timestamp comes from a segment's name; it was then taken after the entry at this
+    /// log position. False if it is the entry's own timestamp.
     is_label: bool,
     earliest_ms: u64,
     latest_ms: u64,
@@ -36,7 +36,8 @@ struct Stamp {
 /// Evidence that a clock ran backwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Conflict {
-    /// The lowest and the highest revision that the store may have had at the target.
+    /// The lowest and the highest revision that the store may have had at the restore's target
+    /// time.
     revisions: (i64, i64),
     /// The log position whose timestamp is earlier than a preceding timestamp.
     early: Point,
@@ -69,9 +70,9 @@ pub(super) async fn check<B: Bucket>(
         let Err(Conflict { revisions: (from, to), early }) = decide(&stamps, end, time_ms) else {
             return Ok(());
         };
-        // Before failing, read the segments whose timestamps look too early. If their uploader was
-        // catching up, the timestamp in a segment's name is too early even though all clocks are
-        // correct.
+        // Before reporting a clock error, read the entries of each segment whose name has a
+        // suspiciously early timestamp. A member that uploads while catching up writes such names
+        // even if all clocks are correct.
         due = unread.extract_if(.., |name| name.label.end == early).collect();
         if due.is_empty() {
             return Err(Error::ClockRanBackwards(from, to));
@@ -85,9 +86,10 @@ impl Stamp {
     }
 }
 
-/// Adds the timestamps of the segment's entries to `stamps`. `stamps` already holds the timestamp
-/// from the segment's name. That timestamp's upper bound is raised to the time at which the
-/// segment's last entry was applied.
+/// Adds the timestamp of each entry in `segment` to `stamps`.
+///
+/// Also updates the existing stamp that came from the segment's name: its `latest_ms` is raised to
+/// the time at which the segment's last entry was applied.
 fn add_entries(stamps: &mut Vec<Stamp>, name: &Name, segment: &Segment) {
     let last_ms = segment.records.last().map_or(0, |last| last.applied_ms);
     if let Some(label) = stamps.iter_mut().find(|stamp| **stamp == Stamp::of_name(name)) {
@@ -127,9 +129,10 @@ fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
     Err(Conflict { revisions: (from.revision, to.revision), early })
 }
 
-/// Finds a place where the clock was set back so close to `time_ms` that it may have shown
-/// `time_ms` twice. The exact time of that jump is unknown. Returns the index of the highest
-/// timestamp before the jump, and the log position after the jump.
+/// Finds a backward clock jump near `time_ms`. After such a jump, the clock may have shown
+/// `time_ms` a second time; the jump's exact time is unknown.
+///
+/// Returns the index of the highest timestamp before the jump, and the log position after the jump.
 fn step_back_near(stamps: &[Stamp], time_ms: u64) -> Option<(usize, Point)> {
     let mut peak = (0, 0);
     stamps.iter().enumerate().find_map(|(place, stamp)| {
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn target_time_is_refused_only_near_a_backward_clock_step() {
+    fn restore_refuses_a_target_time_near_a_backward_clock_jump() {
         let point = |index: u64| Point { index, term: 1, revision: index.cast_signed() };
         // Columns: the times of entries 1, 2, … in seconds, the target time, the entry at which the
         // replay stops, and the expected result.

@@ -9,8 +9,8 @@ use crate::kv::is_ahead_of_clock;
 
 use super::target::Target;
 
-/// A restore raises the revision by a multiple of this. It is more than the number of revisions
-/// that any cluster can create after its last upload.
+/// A restore raises the revision by a multiple of this step. The step exceeds the number of
+/// revisions that a cluster could have created after its last upload to the archive.
 const BUMP_STEP: u64 = 1_000_000_000;
 
 /// The range of an archived history, from its first object to its last. The range includes any
@@ -90,16 +90,16 @@ pub fn select<'a>(
     let mut candidates = all.clone();
     candidates.retain(|&Span { catalog: Catalog { history, .. }, range }| match (named, target) {
         (Some(name), _) => name == history.to_string() || name == history.number.to_string(),
-        // Keep the newest history as a candidate. Also keep every history whose last revision is
-        // above the newest history's first revision, because the newest history may have begun by
-        // accident, on empty or outdated disks.
+        // The newest history is a candidate, but it may have begun by accident, on empty or
+        // outdated disks. So an older history is a candidate too if it ends above the revision at
+        // which the newest history begins.
         (None, Target::Latest) => {
             *history == newest.catalog.history || range.to.revision > newest.range.from.revision
         }
         (None, _) => target.is_within(&range),
     });
-    // Drop histories with neither a base snapshot nor a change: they have no state that the others
-    // lack.
+    // Drop each candidate history that has no base snapshot and no changes. Such a history adds no
+    // restorable state.
     if target != Target::Latest && candidates.iter().any(|span| span.has_base()) {
         candidates.retain(|span| span.has_base() || span.has_changes());
     }
@@ -145,11 +145,12 @@ pub(crate) fn overlapping(catalogs: &[Catalog], catalog: &Catalog) -> Vec<Histor
     catalogs.iter().filter_map(Span::of).filter(overlaps).map(|span| span.catalog.history).collect()
 }
 
-/// The amount to add to `revision` so that it exceeds every revision that a client of any history
-/// has seen.
+/// The amount by which a restore raises `revision`, so that the result exceeds every revision that
+/// clients have seen in any archived history.
 ///
-/// Returns `None`, meaning the clock-based bump `auto`, if the result would be ahead of the clock.
-/// A later restore with `auto` would otherwise get a lower revision.
+/// Returns `None` if the caller should use the bump mode `auto`, which derives the revision from
+/// the clock. That is the case if the fixed amount would give a higher revision than `auto`: a
+/// later restore with `auto` would then make the revision go backwards.
 pub(crate) fn bump(catalogs: &[Catalog], revision: i64, now: Duration) -> Option<u64> {
     let highest = catalogs.iter().filter_map(Catalog::end).map(|label| label.end.revision).max();
     let highest = highest.unwrap_or(revision);
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_skips_a_history_only_if_it_has_no_changes_and_no_base_snapshot() {
+    fn restore_skips_an_archived_history_with_neither_changes_nor_a_base_snapshot() {
         let stub = |number| history(number, 1, false, 5);
         let damaged = history(1, 1, false, 9);
         // `expected` is the creator of the selected history. The complete history has creator 2.

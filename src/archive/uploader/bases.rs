@@ -17,13 +17,13 @@ use super::observe::Job;
 use super::spool::Spool;
 use super::{Member, Uploader};
 
-/// A new base snapshot is due when the segments since the previous snapshot are larger than this,
-/// and also more than twice as large as that snapshot. This bounds the time of a restore, and keeps
-/// snapshots a small share of the uploads.
+/// A new base snapshot is due when the total size of the segments since the last snapshot exceeds
+/// both this size and twice the size of that snapshot. This bounds the duration of a restore, and
+/// keeps snapshots a small share of the uploads.
 const CHAIN_BYTES_MIN: u64 = 64 << 20;
 const BASE_AGE_MAX: Duration = Duration::from_hours(24);
-/// A base snapshot or a store hash is uploaded after the segments that precede it. If those uploads
-/// are failing, it waits for this many upload intervals.
+/// How many upload intervals a base snapshot or store hash waits for the upload of the preceding
+/// segments. After that, the uploader gives up if segment uploads are failing.
 const SEGMENT_WAIT_INTERVALS: u32 = 6;
 /// Maximum upload attempts for one part. If all fail, the whole base snapshot is abandoned.
 const PART_ATTEMPTS: u32 = 4;
@@ -65,8 +65,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let now_ms = self.feed.now_ms();
         let age = Duration::from_millis(now_ms.abs_diff(base.label.time_ms));
         // Renew an old base snapshot even in an idle cluster, because a bucket lifecycle rule could
-        // delete it. The exception is an idle cluster's snapshot with a future timestamp: that
-        // snapshot would still look newer than its replacement.
+        // delete it. But do not renew it if the cluster is idle and the snapshot's timestamp is in
+        // the future. The replacement would then look older than the snapshot that it replaces.
         let is_renewable = chain_bytes > 0 || base.label.time_ms < now_ms;
         base.parts.iter().chain(catalog.chain(base)).any(has_other_key)
             || chain_bytes > CHAIN_BYTES_MIN.max(2 * size_bytes(&base.parts))
@@ -74,7 +74,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     async fn snapshot(&self, kind: Kind) -> Result<(Snapshot<'_>, Label), Error> {
-        // Catch up first. A deposed leader could otherwise give a stale state the current time.
+        // Catch up with the cluster first. Otherwise a deposed leader could archive stale data
+        // under a current timestamp.
         self.confirm().await?;
         let position = || (self.feed.head().0, self.feed.now_ms());
         let (snapshot, (end, time_ms)) = Snapshot::take(&self.machine, position);
@@ -82,8 +83,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok((snapshot, Label { end, time_ms, writer: self.settings.writer, count: 0, kind }))
     }
 
-    /// Waits until the log segments up to `label` are uploaded. This ensures that an archived
-    /// history never ends beyond its last segment, which the next leader compares with its own log.
+    /// Waits until the log segments up to `label` are uploaded. A base snapshot or hash must never
+    /// be ahead of the last archived segment, because the next leader compares only segments with
+    /// its own log.
     async fn await_segments(&self, label: Label) -> Result<(), Error> {
         let mut tips = self.tip.subscribe();
         loop {
@@ -126,17 +128,18 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             if is_last {
                 break (name, part);
             }
-            // If there is no room to buffer the part, upload it now. The snapshot stays open during
-            // the upload, so the store may abort the snapshot to free the old versions that it
-            // pins.
+            // If there is no room to buffer the part, upload it now. This keeps the snapshot open
+            // for longer. An open snapshot pins old key versions in memory, so the store might
+            // abort it.
             if let Some(part) = spool.push(name, part, self.member.disk_room()) {
                 self.upload_part(history, (name, part), &spool, sent).await?;
             }
             label.count += 1;
         };
         drop(snapshot);
-        let unreadable =
-            |error| Error::Unavailable(format!("cannot read a spooled base snapshot: {error}"));
+        let unreadable = |error| {
+            Error::Unavailable(format!("cannot read the base snapshot's temporary file: {error}"))
+        };
         while let Some(part) = spool.pop().map_err(unreadable)? {
             self.upload_part(history, part, &spool, sent).await?;
         }

@@ -87,8 +87,8 @@ pub struct Settings {
     pub retention: Duration,
     /// The time between two verifications.
     pub verify_interval: Duration,
-    /// Maximum memory for the copy of the store that verifying the archive builds. The same limit
-    /// applies to base snapshot parts that await upload.
+    /// The memory limit for the temporary store into which a verification replays the archive. The
+    /// same limit applies to base snapshot parts that await upload.
     pub replay_bytes: u64,
 }
 
@@ -195,9 +195,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     async fn play_role(&self, leader_term: Option<u64>) -> Infallible {
         self.health.borrow_mut().change_role();
         let Some(term) = leader_term else {
-            // A former leader uploads its remaining entries, because there may be no next leader.
-            // It stays in `Shipping` for one interval, so that a shutdown in that time can still
-            // flush.
+            // A former leader uploads its remaining entries, because no new leader might be
+            // elected. It stays in the `Shipping` state for one more upload interval, so that it
+            // can make a final upload if it shuts down during that time.
             if self.shipping_term().is_some()
                 && self.note(Job::Upload, self.ship_applied().await) != Some(Shipped::TakenOver)
             {
@@ -237,7 +237,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     async fn confirm(&self) -> Result<(), Error> {
         let began_ms = self.feed.now_ms();
         if !self.member.catch_up().await {
-            return Err(Error::Unavailable("this member reaches no quorum".to_owned()));
+            return Err(Error::Unavailable("this member cannot reach a quorum".to_owned()));
         }
         self.feed.confirm(began_ms);
         Ok(())

@@ -23,8 +23,8 @@ use super::{Member, State, Tip, Uploader};
 const TAIL_ENTRIES: u64 = 512;
 /// Maximum number of archived segments whose entries are compared with this member's log.
 const COMPARED_MAX: usize = 4;
-/// Two checks for other writers' segments are at least this many times the last check's duration
-/// apart. So the checks take at most about 5% of the leader's time.
+/// The leader regularly checks the archive for segments from other writers. The minimum interval is
+/// the last check's duration times this factor, so the checks take at most about 5% of the time.
 const PAUSE_PER_INSPECTION: u32 = 20;
 /// The number of upload intervals between two checks for segments that other writers have added.
 const INTERVALS_PER_INSPECTION: u32 = 18;
@@ -59,10 +59,11 @@ impl Inspection {
         }
     }
 
-    /// Whether it is time to check for segments from other writers. The check runs periodically,
-    /// and before the first entries are uploaded after an idle period. Only during an idle period
-    /// can a copy of the cluster append to this history, because the copy must have the history's
-    /// last entry.
+    /// Whether it is time to check the archive for segments from other writers. The check runs
+    /// periodically, and before the first upload of entries after an idle period.
+    ///
+    /// Idle periods matter because a copy of the cluster can append to this history only if it has
+    /// the history's last entry. That is possible only while this cluster is idle.
     fn is_due(&self, has_entries: bool, interval: Duration) -> bool {
         let (began, took) = self.last;
         let is_after_pause = self.written.is_none_or(|at| at.elapsed() > interval * IDLE_INTERVALS);
@@ -97,8 +98,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                  started from older volumes. The archived history is kept, but this cluster will \
                  not add to it"
             );
-            // Do not try older histories. They diverged too, even if the entries that would prove
-            // it have left the upload buffer.
+            // Do not try to continue an older history. Older histories have diverged from this
+            // cluster's log too, although the upload buffer might no longer hold the entries that
+            // prove it.
             break;
         }
         // Refuse to begin an unencrypted history beside an encrypted one. The key file is easily
@@ -129,9 +131,12 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(self.tip().expect("the first upload has set the tip"))
     }
 
-    /// Fails if `last` is encrypted with an unknown key and this member would upload plain text, as
-    /// with a forgotten key file. To turn encryption off on purpose, the operator keeps the old key
-    /// in the file for a while.
+    /// Refuses to continue an encrypted archive in plain text by accident, for example after the
+    /// key file was forgotten. Fails if encryption is off and this member lacks the key of the
+    /// object `last`.
+    ///
+    /// To turn encryption off on purpose, the operator keeps the old key in the key file for a
+    /// while.
     fn check_encryption(&self, history: History, last: Name) -> Result<(), Error> {
         if self.archive.keys.current().0 == NO_KEY && !self.archive.has_key(last.key_id) {
             return Err(Error::Encrypted(history.to_string(), last.key_id));

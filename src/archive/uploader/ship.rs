@@ -123,9 +123,11 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 }
 
-/// Narrows the range in which an entry's commit time lies, given that the commit was after
-/// `archived_ms`. Entries of `leader_term` get an exact time, because this member was their leader
-/// and applied them as soon as they were committed.
+/// Reduces the uncertainty of the commit time in `record`. The entry is known to have been
+/// committed after `archived_ms`.
+///
+/// An entry of `leader_term` gets an exact time: this member led in that term, so it applied the
+/// entry right after the commit.
 fn narrow_time(record: &mut ArchivedEntry, leader_term: u64, archived_ms: u64) {
     let uncertainty_ms = record.uncertainty_ms.min(record.applied_ms.abs_diff(archived_ms));
     let is_exact = record.term == leader_term || uncertainty_ms <= EXACT_MS;

@@ -69,9 +69,11 @@ impl Spool {
         Ok(Some((name, part.into())))
     }
 
-    /// Whether the Raft log needs the disk space that the buffered snapshot parts occupy. This is
-    /// true once less than half of the reserved space is free. With the full reserve as the
-    /// threshold, an upload that had just used all permitted space would be aborted at once.
+    /// Whether the Raft log needs the disk space that the buffered snapshot parts occupy. True once
+    /// the free space is below half of the space reserved for the log.
+    ///
+    /// The threshold is only half, because buffering may legitimately fill the disk right up to the
+    /// reserve. That alone must not abort the upload.
     pub(super) fn crowds_the_log(&self, room: DiskRoom) -> bool {
         !self.on_disk.is_empty() && room.free_bytes < room.reserve_bytes / 2
     }
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshot_parts_are_buffered_in_memory_when_the_disk_has_no_room() {
+    fn archive_uploader_buffers_snapshot_parts_in_memory_when_disk_space_is_low() {
         let room = |free_bytes| DiskRoom { free_bytes, reserve_bytes: 100 };
         let part = |count: u32| {
             let (end, writer) = (Point::default(), Writer(1));

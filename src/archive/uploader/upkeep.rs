@@ -63,8 +63,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 backoff = self.retry_pause();
                 drop(timeout_at(next, self.base_needed.notified()).await);
             } else if self.health.borrow().is_failing(Job::Upload) {
-                // The bucket is down. Retry as soon as a segment is uploaded, because a base
-                // snapshot may be needed then.
+                // Uploads are failing, so the bucket is down. Retry the maintenance round as soon
+                // as a segment upload succeeds, because a base snapshot may be needed after the
+                // outage.
                 drop(timeout_at(next, self.tip.subscribe().changed()).await);
             } else {
                 sleep(backoff.min(next - now)).await;
