@@ -49,14 +49,15 @@ impl Member {
         self.end(GRACEFUL)
     }
 
-    /// Ends at once, as in a crash: requests in progress get no response, and the other members
-    /// elect a leader if necessary.
+    /// Stops the member at once, as in a crash. Requests in progress get no response, and the other
+    /// members elect a leader if necessary.
     pub fn kill(&mut self) -> Result<(), Error> {
         self.end(Shutdown::Abrupt)
     }
 
-    /// Starts the member again from its data directory, stopping it first if it runs. It may not
-    /// serve yet: [`Cluster::leader`](super::Cluster::leader) waits for that.
+    /// Restarts the member from its data directory, stopping it first if it is running. The member
+    /// might not be ready on return; call [`Cluster::leader`](super::Cluster::leader) to wait until
+    /// it is.
     pub fn restart(&mut self) -> Result<(), Error> {
         self.stop()?;
         self.running = Some(Supervisor::launch(self.config.clone(), self.presence.clone())()?);

@@ -89,7 +89,7 @@ pub enum Error {
     /// A member has ended by itself, for example after an error of its disk.
     #[error("{name} has failed: {why}")]
     Failed {
-        /// The member's name, such as `node1`.
+        /// The name of the failed member, such as `node1`.
         name: String,
         /// The cause and the remedy.
         why: String,
