@@ -130,13 +130,13 @@ mod tests {
     }
 
     #[test]
-    fn checksummed_message_round_trips() {
+    fn peer_message_with_a_checksum_decodes_to_the_original() {
         assert_eq!(open(sealed(&vote()).into()), Ok(vote()));
         assert_eq!(open(sealed(&AppendReply::default()).into()), Ok(AppendReply::default()));
     }
 
     #[test]
-    fn flipped_bit_truncation_and_missing_checksum_are_rejected() {
+    fn peer_message_is_rejected_if_corrupt_truncated_or_without_a_checksum() {
         let whole = sealed(&vote());
         for bit in 0..whole.len() * 8 {
             let mut damaged = whole.clone();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_decoder_skips_the_checksum() {
+    fn ordinary_protobuf_decoder_ignores_the_checksum_field_of_a_peer_message() {
         assert_eq!(VoteReply::decode(sealed(&vote()).as_slice()), Ok(vote()));
     }
 }

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payload_is_cut_to_the_length_in_its_header() {
+    fn grpc_frame_parser_ignores_bytes_beyond_the_declared_length() {
         let payload = |bytes| payload(Bytes::from_static(bytes), 3).expect("whole");
         assert_eq!(payload(b"\0\0\0\0\x03abc"), "abc");
         assert_eq!(payload(b"\0\0\0\0\x02abc"), "ab");
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_message_is_refused() {
+    fn malformed_grpc_frame_is_refused_with_the_reason() {
         for (bytes, why) in [
             (&b""[..], "Missing request message."),
             (b"\0\0\0", "Missing request message."),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn message_count_is_independent_of_how_the_stream_is_split() {
+    fn grpc_message_counter_gives_the_same_count_for_every_chunk_size() {
         let bytes = [0, 3, 0, 300].map(|length| encode(&vec![7_u8; length])).concat();
         for piece in 1..=bytes.len() {
             let mut counter = MessageCounter::default();

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn braces_in_strings_do_not_change_the_nesting_depth() {
+    fn braces_in_json_strings_do_not_change_the_nesting_depth() {
         let json = br#"{"a": ["}\"]", {}]}"#;
         let mut nesting = Nesting::default();
         let ends = json.iter().position(|byte| {

@@ -67,7 +67,8 @@ pub(crate) const CAPACITY_KEY: &str = "raft-capacity-bin";
 /// The metadata key with which a refused join suggests a node id that would be accepted.
 pub(crate) const ID_TO_USE_KEY: &str = "raft-id-to-use";
 
-/// The metadata key that marks a rebuild as refused because the member's data may be the only copy.
+/// The metadata key in a refusal to rebuild a member. It gives the reason: the member may hold the
+/// only copy of the data.
 pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
 
 /// The metadata key in a `TransferRequest` for the id of the next leader, if an operator chose one.
