@@ -124,7 +124,7 @@ impl Told {
         Duration::from_nanos(gaps.max().unwrap_or_default())
     }
 
-    /// Revisions, up to the last one seen, that belong to no acknowledged write.
+    /// The revisions that no acknowledged write created, up to the highest revision seen.
     pub fn unclaimed(&self) -> Vec<i64> {
         let revisions = |wanted: fn(&Request) -> bool| {
             let operations = self.0.operations.iter();

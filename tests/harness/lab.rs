@@ -13,7 +13,7 @@ use super::{eventually, http};
 pub struct Lab {
     /// The process of `raft-drill lab`.
     pub process: Process,
-    /// The address of the page and the API.
+    /// The address of the lab's web page and HTTP API.
     pub addr: String,
     /// The members' addresses for clients.
     pub endpoints: Vec<String>,

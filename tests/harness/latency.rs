@@ -121,7 +121,8 @@ pub async fn all_served(probes: Vec<LatencyProbe>, trouble: &str) -> Result<(), 
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) }
 }
 
-/// Runs `load` on a thread of its own, so that it delays no other task of the test.
+/// Runs the load generator `load` on a separate thread, so that it delays no other task of the
+/// test.
 pub async fn run_load<F>(load: impl FnOnce() -> F + Send + 'static) -> F::Output
 where
     F: Future,

@@ -1,4 +1,4 @@
-//! Clients that write and read through faults, and record everything.
+//! Test clients that keep writing and reading during faults, and record every operation.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

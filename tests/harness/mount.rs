@@ -43,7 +43,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Unmount lazily, because the processes that use the mount may not have exited yet.
+        // Unmount lazily, because processes that use the mount might still be running.
         Command::new("umount").arg("-l").arg(&self.path).status().ok();
     }
 }

@@ -1,4 +1,4 @@
-//! Loopback ports for the processes of a test, which no other test gets.
+//! Allocates loopback ports for test processes. No two tests get the same port.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Connections that send nothing, and the file descriptors that this process needs for them.
+//! Opens TCP connections that send nothing, and raises this process's limit of open files so that
+//! it can hold them.
 
 use std::time::Duration;
 

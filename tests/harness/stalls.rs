@@ -27,7 +27,8 @@ thread_local! {
     static STARTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Ignores all stalls up to now, so that they cause no retry. Called once a cluster has started.
+/// Makes the stall detection ignore all host stalls so far, so that they cause no retry of the
+/// test. Called once a cluster has started.
 pub fn disregard_earlier() {
     STARTED_AT.set(Some(Instant::now()));
 }
@@ -92,7 +93,7 @@ fn longest_delay(times: &[Instant], since: Option<Instant>) -> Duration {
 }
 
 #[test]
-fn stall_measurement_ignores_delays_before_the_cluster_has_started() {
+fn host_stall_detector_ignores_delays_before_the_test_cluster_has_started() {
     let zero = Instant::now();
     let at = |ms| zero + Duration::from_millis(ms);
     let times = [0, 320, 340, 430].map(at);

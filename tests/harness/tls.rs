@@ -1,4 +1,4 @@
-//! Clusters with TLS on both ports: the files that their members and clients need.
+//! Generates the certificates and keys for test clusters that use TLS on the client and peer ports.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! The harness of the suites whose tests each need the whole machine, and so run one at a time.
+//! The test runner for serial suites. Their tests run one at a time, because each needs the whole
+//! machine.
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 

@@ -218,7 +218,8 @@ fn span(key: &Bytes, range_end: &Bytes) -> Span {
     match &range_end[..] {
         [] => (key.clone(), behind(key)),
         [0] => (key.clone(), None),
-        // An empty range. As in etcd, it needs permission for both ends and the keys between.
+        // The range is empty, because its end is not after its start. As in etcd, the request still
+        // needs permission for both bounds and for all keys between them.
         end if *end <= key[..] => (range_end.clone(), behind(key)),
         _ => (key.clone(), Some(range_end.clone())),
     }

@@ -28,7 +28,8 @@ pub enum Expect {
     Absent,
     /// There is some value.
     Present,
-    /// The value has this relation to the given one; an absent value fails every comparison.
+    /// Comparing the register's value with these bytes gives this result. If the register has no
+    /// value, every comparison fails.
     Compares(CompareResult, Bytes),
     /// The negation of another expectation.
     Not(Box<Expect>),
@@ -178,7 +179,8 @@ struct Placed {
     entry: usize,
     branch: usize,
     held: Option<Bytes>,
-    /// Whether backtracking can skip the alternatives to this call.
+    /// Whether this call was the only candidate for its position. If so, backtracking tries no
+    /// alternative to it.
     forced: bool,
     turn: Turn,
 }
@@ -224,7 +226,8 @@ struct Search<'a> {
     forced: bool,
     first_turn: Turn,
     turn: Turn,
-    /// For each unanswered call, the previous one with the same effect.
+    /// For each unanswered call, the index of the preceding unanswered call that has the same
+    /// effect.
     twin: Vec<Option<usize>>,
     is_placed: Vec<bool>,
 }
@@ -236,7 +239,8 @@ impl<'a> Search<'a> {
             timed.push((call.called, Entry::Call(number)));
             timed.extend(call.returned.map(|end| (end, Entry::Return(number))));
         }
-        // At equal times calls come first, so the operations overlap.
+        // If a call and a return have the same time, sort the call first, so that the two
+        // operations count as concurrent.
         timed.sort_unstable();
         let entries: Vec<Entry> = timed.into_iter().map(|(_, entry)| entry).collect();
         let mut returns = vec![None; calls.len()];
@@ -400,7 +404,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// For each unanswered call, the latest earlier one with the same effect.
+/// For each unanswered call, finds the closest preceding unanswered call that has the same effect.
 fn twins(calls: &[Call]) -> Vec<Option<usize>> {
     let mut unanswered: Vec<usize> =
         (0..calls.len()).filter(|at| calls[*at].returned.is_none()).collect();

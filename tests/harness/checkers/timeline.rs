@@ -102,7 +102,8 @@ impl Timeline {
     }
 }
 
-/// Whether an answer is the expected one. A refusal need not say at which revision it was made.
+/// Whether `answer` equals `expected`. If `answer` is a refusal without a revision, only the errors
+/// are compared.
 pub fn same(expected: &Answer, answer: &Answer) -> bool {
     match (expected, answer) {
         (Answer::Refused { error: expected, .. }, Answer::Refused { error, revision: None }) => {
@@ -390,8 +391,9 @@ impl<'a> Builder<'a> {
         None
     }
 
-    /// Explains why the operation at index `maker` cannot have created `revision`, given its
-    /// `outcome` in the model. Returns `None` if it can have.
+    /// Checks the guess that the operation at index `maker` created `revision`. `outcome` is the
+    /// operation's result in the model. Returns a description of the contradiction, or `None` if
+    /// the guess fits.
     fn misfit(&self, revision: i64, maker: usize, outcome: &model::Outcome) -> Option<String> {
         let Operation { request, .. } = &self.operations[maker];
         let expected = &outcome.answer;
@@ -482,8 +484,9 @@ impl<'a> Builder<'a> {
     /// discard a wrong guess at once. The reads are checked again, in full, at the later revision
     /// at which they were answered.
     fn check_past(&mut self, revision: i64) -> Result<(), String> {
-        // Use the initial state, in which authentication is off. The read's permission depends on
-        // when it was called, not on the revision that it reads.
+        // Skip the permission check by using the initial auth state, in which authentication is
+        // off. A read's permission depends on when it was sent, not on the past revision that it
+        // reads.
         let state = State { revision, ..self.first };
         for at in self.past.get(&revision).into_iter().flatten() {
             let operation = &self.operations[*at];

@@ -1,4 +1,4 @@
-//! The containers of the members: faults, and the state that the members report.
+//! Injects faults into the members' containers, and reads the state that the members report.
 
 use std::time::Duration;
 

@@ -59,7 +59,7 @@ async fn wait_for_correct_probes(containers: &Containers, ids: &[u64], probes: P
     .await;
 }
 
-/// Waits until every probe of a running member reports exactly `truth`.
+/// Waits until every health probe of the running member `id` reports the expected state, `truth`.
 pub async fn tells(containers: &Containers, id: u64, truth: Truth) {
     within(PROBE_TIMEOUT, &format!("member {id} to report {truth:?}"), async || {
         let mismatches = mismatches(containers, id, truth, Probes::All).await;

@@ -22,10 +22,11 @@ use libtest_mimic::Failed;
 
 use crate::trials;
 
-/// A test. It gets the shared cluster, and must first heal it (see `Containers::settled`).
+/// A test function. It receives the cluster that all tests share, and must first undo the faults of
+/// earlier tests (see `Containers::settled`).
 pub type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// The cluster, from the first test that runs until the end.
+/// The cluster that all tests share. The first test creates it, and it lives until the suite ends.
 static CONTAINERS: Mutex<Option<Containers>> = Mutex::new(None);
 
 /// Locks the shared cluster. A lock that a failed test poisoned is harmless, because each test

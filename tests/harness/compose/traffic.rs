@@ -1,4 +1,4 @@
-//! Clients that write and read throughout, and the check of their history.
+//! Runs clients that write and read throughout a test, and then checks their recorded operations.
 
 use std::time::Duration;
 

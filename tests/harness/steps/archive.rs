@@ -1,4 +1,4 @@
-//! The commands of `raft-node archive`, and a restore of a cluster from an archive.
+//! Test helpers that run `raft-node archive`, and restore a cluster from an archive.
 
 use std::fs;
 use std::path::PathBuf;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, Command};
 
-/// Asserts that each path argument of `program` and its commands refuses a URL, and takes a path.
-/// Returns the number of such arguments.
+/// Asserts that each path argument of `program` and of its subcommands refuses a URL but accepts a
+/// file path. Returns the number of path arguments.
 pub fn assert_paths_refuse_urls(program: &Command) -> usize {
     let is_path =
         |argument: &&Arg| argument.get_value_parser().type_id() == TypeId::of::<PathBuf>();

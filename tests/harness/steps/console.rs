@@ -1,4 +1,4 @@
-//! What the console and `raft-node doctor` show.
+//! Test helpers that check the output of the console and of `raft-node doctor`.
 
 use crate::steps::browser::Browser;
 use crate::{Member, eventually};

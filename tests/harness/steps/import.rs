@@ -1,4 +1,4 @@
-//! A data directory that etcd 3.5.30 wrote.
+//! Test helpers for a fixture: a data directory that etcd 3.5.30 wrote.
 
 use std::fs;
 use std::path::Path;

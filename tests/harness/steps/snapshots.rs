@@ -1,4 +1,4 @@
-//! Writes that leave a member so far behind that it needs a snapshot.
+//! Test helpers that write so much that a lagging member needs a snapshot to catch up.
 
 use crate::{Client, Cluster};
 

@@ -1,4 +1,4 @@
-//! Clusters with TLS, and the tools that call them.
+//! Test helpers for clusters with TLS, and for the tools that connect to them.
 
 use std::process::{Command, Output};
 

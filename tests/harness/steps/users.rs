@@ -1,4 +1,4 @@
-//! A cluster with users, and JSON calls with their tokens.
+//! Test helpers that start a cluster with users, and make JSON calls with the users' tokens.
 
 use crate::http::{Answer, Exchange};
 use crate::{Cluster, Options, eventually};
