@@ -1,4 +1,4 @@
-//! The client port, with a call or two of each service.
+//! Tests the client port, with one or two calls to each service.
 
 use harness::http::{get, post, request};
 use harness::steps::gateway::{called, single, value};
@@ -49,7 +49,7 @@ async fn move_leader_transfers_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_reports_cluster_state() {
+async fn register_node_rpc_refuses_invalid_ids_and_invalid_or_taken_addresses() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     for id in cluster.ids() {
         let client = cluster.client(id).clone();
@@ -71,7 +71,7 @@ async fn node_registration_reports_cluster_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn healthy_member_serves_its_http_pages() {
+async fn member_serves_health_version_status_and_metrics_over_http() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).put("k", "v").await.expect("a write");
     let addr = cluster.member(1).client_addr.clone();
@@ -109,7 +109,7 @@ async fn healthy_member_serves_its_http_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_written_and_read_in_json() {
+async fn json_gateway_writes_and_reads_keys() {
     let (_cluster, addr) = single().await;
     let put = called(&addr, "/v3/kv/put", &json!({"key": "Zm9v", "value": "YmFy"})).await;
     let revision = put["header"]["revision"].as_str().expect("a string").to_owned();
@@ -158,7 +158,7 @@ async fn txn(client: &Client, txn: pb::TxnRequest) -> Result<pb::TxnResponse, St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn puts_return_or_keep_the_previous_value() {
+async fn put_honours_the_prev_kv_and_ignore_value_options() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let asks = pb::PutRequest { prev_kv: true, ..put("k", "1") };
@@ -183,7 +183,7 @@ fn if_value(key: &str, result: CompareResult, value: &str) -> pb::Compare {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_run_success_or_failure_branch() {
+async fn transaction_runs_the_branch_that_its_comparisons_select() {
     let cluster = lone().await;
     let client = cluster.client(1);
     client.put("k", "1").await.expect("a write");

@@ -1,4 +1,4 @@
-//! The variables and the commands of the binary.
+//! Tests of the binary's environment variables and subcommands.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ async fn each_invalid_variable_gets_one_error_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_health_command_asks_the_running_node() {
+async fn health_command_exits_with_0_only_while_the_node_is_serving() {
     let mut cluster = lone().await;
     let asked = |member: &Member, service: &str| {
         let arguments = if service.is_empty() { vec!["health"] } else { vec!["health", service] };
@@ -56,7 +56,7 @@ async fn the_health_command_asks_the_running_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_needs_no_client_certificate_and_exits_with_1_on_problems() {
+async fn doctor_command_reports_problems_without_needing_a_client_certificate() {
     let files = tls::Files::new();
     let mut cluster = files.cluster(Options::default()).await;
     doctor_says(cluster.member(1), 1, "does not answer").await;

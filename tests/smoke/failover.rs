@@ -1,4 +1,4 @@
-//! The first election, a killed leader, and a leader without a quorum.
+//! Tests of the first election, of a leader crash, and of a leader that loses its quorum.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use harness::{Client, Cluster, Load, Options, TIMEOUT, eventually, within};
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crashed_leader_is_replaced_and_returns() {
+async fn no_acknowledged_write_is_lost_when_leaders_crash_and_restart() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Data directories of earlier formats (`tests/fixtures`).
+//! Tests that data directories in earlier formats (`tests/fixtures`) can still be opened.
 
 use std::fs;
 use std::path::Path;
@@ -38,7 +38,8 @@ async fn opened(format: &str) -> Cluster {
     expected.extend((10..50).map(|n| (format!("key{n}"), n.to_string().repeat(100), n - 4)));
     let others = [("last", "x", 48), ("leased", "x", 5), ("txn", "yes", 47)];
     expected.extend(others.map(|(key, value, at)| (key.to_owned(), value.to_owned(), at)));
-    // The second start reads a log that both releases wrote.
+    // Start twice. The second start reads a log with entries from both the old and the current
+    // release.
     for next in [49, 50] {
         cluster.restart(1);
         cluster.settled().await;

@@ -1,4 +1,4 @@
-//! Health and reflection, on both ports.
+//! Tests the gRPC health and reflection services on the client port and the peer port.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ fn question(service: &str) -> HealthCheckRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_is_answered_on_both_ports() {
+async fn client_and_peer_ports_both_answer_grpc_health_checks() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     let ports: [(HealthClient<Channel>, &str); 2] =
@@ -43,7 +43,7 @@ async fn next(watch: &mut Streaming<HealthCheckResponse>) -> Option<ServingStatu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_watch_reports_every_change() {
+async fn grpc_health_watch_reports_every_change_of_the_serving_status() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);
@@ -86,7 +86,7 @@ async fn reflected(channel: Channel, request: MessageRequest) -> ServerReflectio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reflection_lists_served_services() {
+async fn grpc_reflection_lists_the_available_services() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     let ports = [

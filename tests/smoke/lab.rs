@@ -1,10 +1,10 @@
-//! The lab starts, and its fault API refuses cross-origin requests.
+//! Tests that the lab starts, and that its fault API refuses cross-origin requests.
 
 use harness::http;
 use harness::lab::Lab;
 
 #[tokio::test]
-async fn cross_origin_request_cannot_inject_a_fault() {
+async fn lab_refuses_a_cross_origin_request_to_inject_a_fault() {
     let lab = Lab::start(&[]).await;
     for (origin, status) in [("example.org", 403), (lab.addr.as_str(), 200)] {
         let mut connection = http::Connection::open(&lab.addr).await.expect("the lab listens");

@@ -1,4 +1,4 @@
-//! The binary in etcd's place: with etcd's flags, and on etcd's data.
+//! Tests the binary as a drop-in replacement for etcd, with etcd's flags and etcd's data.
 
 use harness::steps::host::Host;
 use harness::steps::import::{content, copy_fixture};
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 /// Deployment tools change the bootstrap flags after the first start: Kubespray sets
 /// `--initial-cluster-state existing`, and other tools change the member list.
 #[tokio::test]
-async fn cluster_forms_and_restarts_with_changed_bootstrap_flags() {
+async fn cluster_keeps_its_data_and_members_when_restarted_with_other_bootstrap_flags() {
     let root = directory();
     let mut all = [1, 2, 3].map(|number| Launched::new(number, &root, "https", "http"));
     let flags = format!("{} --peer-auto-tls", initial_cluster(&all.each_ref()));
@@ -33,7 +33,7 @@ async fn cluster_forms_and_restarts_with_changed_bootstrap_flags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_a_crashed_etcd_is_imported_once() {
+async fn data_of_a_crashed_etcd_is_imported_only_at_the_first_start() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     host.flags = vec![format!("--initial-cluster={}", host.entry())];

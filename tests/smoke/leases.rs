@@ -1,4 +1,4 @@
-//! The expiry of leases.
+//! Tests the expiry of leases.
 
 use std::time::{Duration, Instant};
 

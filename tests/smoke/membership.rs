@@ -1,10 +1,10 @@
-//! Members that join and leave.
+//! Tests of members that join and leave a cluster.
 
 use harness::{Cluster, Options};
 
 /// The member missed its removal, and learns of it from the others when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_removed_while_down_exits_on_return() {
+async fn member_exits_at_restart_if_it_was_removed_while_down() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let away = cluster.others(lead.id)[0];

@@ -1,4 +1,4 @@
-//! The README's quick start, with processes in the place of containers.
+//! Tests the README's quick start, with processes instead of containers.
 
 use std::process::Command;
 
@@ -26,7 +26,7 @@ async fn node1_leads(cluster: &mut Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stop_of_node1_forces_an_election_and_keeps_the_key() {
+async fn quick_start_key_is_readable_under_a_new_leader_after_node1_stops() {
     let mut cluster = Cluster::prepare(Options::default().long_timeouts()).await;
     cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
     for id in cluster.ids() {

@@ -1,4 +1,4 @@
-//! Users, TLS and the secret of the peers.
+//! Tests of user authentication, TLS and the peers' shared secret.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -11,7 +11,7 @@ use harness::tls::Files;
 use harness::{Client, Cluster, Options, eventually, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
+async fn every_member_honours_auth_tokens_and_role_revocations_even_after_a_restart() {
     let (mut cluster, lead) = with_users(Options::default().long_timeouts()).await;
     let root = login(&mut cluster, 1, "root").await;
     let ann = login(&mut cluster, 1, "ann").await;
@@ -48,7 +48,7 @@ async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
 /// Replaces the certificates as Kubernetes does: each file is a symlink into `..data`, which is
 /// itself a symlink that is switched to a new folder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_renewed_while_a_member_runs() {
+async fn member_loads_renewed_tls_certificates_without_a_restart() {
     let files = Files::new();
     let folder = |name: &str, authority: &Authority| {
         let folder = files.path(name);
@@ -99,7 +99,7 @@ async fn certificates_are_renewed_while_a_member_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shared_secret_rejects_non_members_at_peer_port() {
+async fn peer_port_rejects_callers_without_the_shared_secret() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, text: &str| write(folder.path(), name, text).display().to_string();
     let secret = file("secret", "a-secret-of-this-cluster\n");

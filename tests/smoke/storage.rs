@@ -1,4 +1,4 @@
-//! Data directories, backups and the archive.
+//! Tests of data directories, backups and the archive.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,7 @@ use harness::{Cluster, Load, Options, eventually};
 use raft_node::proto::etcdserverpb as pb;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_directory_is_rebuilt_and_its_member_votes_again() {
+async fn member_is_rebuilt_and_votes_again_after_its_data_directory_is_emptied() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let traffic = Load::start(cluster.clients());
@@ -45,7 +45,7 @@ async fn data_directory_is_accessible_only_to_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_bump_raises_the_revision_and_changes_the_cluster_id() {
+async fn restore_with_a_revision_bump_raises_the_revision_and_changes_the_cluster_id() {
     const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/testdata/etcd-3.5.1.db");
     let mut ids = Vec::new();
     for bump in [0, 1000, 1001] {
@@ -75,7 +75,7 @@ async fn restore_bump_raises_the_revision_and_changes_the_cluster_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn archive_has_every_revision_after_a_crash_and_a_stop() {
+async fn every_revision_can_be_restored_from_the_archive_after_a_member_crash() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options.env(INTERVAL, "1h")).await;

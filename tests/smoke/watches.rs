@@ -1,4 +1,4 @@
-//! Watches across a failover.
+//! Tests that watches continue across a failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use tokio::task::JoinHandle;
 /// The events of one revision: each key with its new value, or with `None` if it was deleted.
 type Change = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// Watches all keys at one member, resuming after each break, until it has seen revision `last`.
+/// Watches all keys at one member until revision `last` has arrived. Resumes the watch whenever its
+/// stream breaks.
 fn follow(
     client: Client,
     mut last: watch::Receiver<Option<i64>>,
