@@ -1,4 +1,4 @@
-//! How soon the console shows a failover.
+//! Tests how soon the console shows a failover.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

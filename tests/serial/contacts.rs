@@ -1,4 +1,4 @@
-//! What members show of their contact with each other, in `/status` and in `/metrics`.
+//! Tests how members report their contact with each peer, in `/status` and in `/metrics`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A stall of the whole host, which must cause no election.
+//! Tests that a stall of the whole host causes no election.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The budget for all periodic traffic between members (ADR 59).
+//! Tests that the periodic traffic between idle members stays within its budget (ADR 59).
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const WINDOW: Duration = Duration::from_secs(6);
 
 /// Counts the messages between idle members. A slow machine cannot exceed the budget, because it
 /// sends fewer messages, not more.
-pub async fn idle_cluster_keeps_its_message_budget() {
+pub async fn idle_cluster_stays_within_its_limit_of_peer_messages_per_second() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     cluster.settled().await;
     eventually("the traffic to fall to its budget", async || {

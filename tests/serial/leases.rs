@@ -1,4 +1,4 @@
-//! Short leases that are kept alive across a change of the leader.
+//! Tests that leases with a short TTL can be kept alive across a leader change.
 
 use std::time::{Duration, Instant};
 
@@ -6,8 +6,8 @@ use harness::steps::leases::{grant, keep_alive, leases, put_under, time_left};
 use harness::{Client, Cluster, Options, TIMEOUT, despite_stalls};
 use raft_node::proto::etcdserverpb as pb;
 
-/// Renews a lease; `last` is the start of the last answered keep-alive. Returns an error if the
-/// lease expired because that was too long ago.
+/// Sends a keep-alive for a lease. `last` tracks when the last successful keep-alive was sent.
+/// Returns an error if the lease has expired because no keep-alive succeeded within its TTL.
 async fn prolong(client: &Client, id: i64, ttl_s: u64, last: &mut Instant) -> Result<(), String> {
     let began = Instant::now();
     match keep_alive(client, id).await {

@@ -36,7 +36,7 @@ fn main() {
         contacts::followers_stay_in_contact_while_idle,
         contacts::leader_reports_match_index_of_dead_follower,
         elections::a_host_that_stalls_causes_no_election,
-        idle::idle_cluster_keeps_its_message_budget,
+        idle::idle_cluster_stays_within_its_limit_of_peer_messages_per_second,
         leases::lease_survives_failover_and_expires_without_keep_alive,
         leases::thawed_leader_revokes_no_lease_renewed_at_successor,
         membership::a_cluster_grows_to_five_and_shrinks_to_three_under_load,
@@ -48,8 +48,8 @@ fn main() {
         stops::start_and_planned_stop_log_few_lines,
         stops::stopped_leader_transfers_leadership_without_election_timeout,
         stops::member_without_quorum_stops_within_grace_period,
-        stops::peers_log_stop_as_info_and_crash_as_warning,
-        users::token_in_use_survives_its_ttl_and_a_crash,
+        stops::graceful_stop_of_a_peer_is_logged_as_info_and_a_crash_as_a_warning,
+        users::regularly_used_auth_token_stays_valid_beyond_its_ttl_and_after_a_crash,
     ];
     libtest_mimic::run(&serial_arguments(), trials).exit();
 }

@@ -1,4 +1,4 @@
-//! Planned membership changes, which must not interrupt writes for longer than an election does.
+//! Tests that planned membership changes interrupt writes no longer than an election does.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Memory use follows the stored data: every member returns freed memory to the operating system,
-//! without further requests.
+//! Tests that every member returns memory to the operating system when its data shrinks, even if no
+//! further requests arrive.
 
 #![allow(clippy::print_stdout, reason = "the test prints how long the release of memory took")]
 

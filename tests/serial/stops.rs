@@ -1,4 +1,4 @@
-//! Planned stops: the leadership transfer, the grace period, and the log lines.
+//! Tests of graceful shutdown: the leadership transfer, the grace period, and the log lines.
 
 use std::time::{Duration, Instant};
 
@@ -98,7 +98,7 @@ pub async fn member_without_quorum_stops_within_grace_period() {
     .await;
 }
 
-pub async fn peers_log_stop_as_info_and_crash_as_warning() {
+pub async fn graceful_stop_of_a_peer_is_logged_as_info_and_a_crash_as_a_warning() {
     let options =
         Options::default().long_timeouts().env("RAFT_LOG", "info,raft_node::transport=debug");
     let mut cluster = Cluster::start(options).await;

@@ -1,11 +1,11 @@
-//! The lifetime of a token.
+//! Tests the lifetime of an auth token.
 
 use std::time::{Duration, Instant};
 
 use harness::steps::users::{PUT, call, login, refused, with_users};
 use harness::{Options, despite_stalls, eventually};
 
-pub async fn token_in_use_survives_its_ttl_and_a_crash() {
+pub async fn regularly_used_auth_token_stays_valid_beyond_its_ttl_and_after_a_crash() {
     const TTL: Duration = Duration::from_secs(6);
     let options = Options::single().env("RAFT_AUTH_TOKEN_TTL_MS", TTL.as_millis().to_string());
     let (mut cluster, _) = with_users(options).await;
