@@ -1,4 +1,4 @@
-//! The advice for a cluster of mixed releases.
+//! Tests the advice that operators get when the members run different releases.
 
 use harness::steps::browser::Browser;
 use harness::steps::console::advised;
@@ -6,7 +6,7 @@ use harness::{Cluster, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver and the earlier release"]
-async fn advice_names_the_member_that_runs_the_earlier_release() {
+async fn console_and_doctor_name_the_member_that_runs_an_older_release() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();

@@ -1,6 +1,6 @@
-//! Upgrades from the releases before the previous one. `EARLIER_NODE` names the binary of 0.1.0,
-//! `FB6FC0D_NODE` a later build that is also numbered 0.1.0, `SECOND_NODE` the binary of 0.2.0, and
-//! `THIRD_NODE` that of 0.3.0.
+//! Tests upgrades from releases older than the previous release. Variables name their binaries:
+//! `EARLIER_NODE` is 0.1.0, `FB6FC0D_NODE` is a later build that is also numbered 0.1.0,
+//! `SECOND_NODE` is 0.2.0, and `THIRD_NODE` is 0.3.0.
 
 mod advice;
 #[path = "../upgrade/scenarios.rs"]
@@ -17,19 +17,19 @@ async fn rolling_upgrade_and_rollback_work_with_release_0_1_0() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn commands_are_compatible_with_earlier_release() {
+async fn this_release_and_0_1_0_apply_each_others_log_commands() {
     scenarios::commands_are_compatible(release("EARLIER_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn snapshots_are_compatible_with_earlier_release() {
+async fn this_release_and_0_1_0_install_each_others_snapshots() {
     scenarios::snapshots_are_compatible(release("EARLIER_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn log_segments_are_compatible_with_earlier_release() {
+async fn this_release_and_0_1_0_read_each_others_log_segments() {
     scenarios::log_segments_are_compatible(release("EARLIER_NODE")).await;
 }
 
@@ -47,7 +47,7 @@ async fn emptied_members_are_rebuilt_when_some_members_run_commit_fb6fc0d() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn members_join_in_both_directions_between_this_release_and_0_1_0() {
+async fn members_of_this_release_and_of_0_1_0_can_join_through_each_other() {
     scenarios::members_join_across_releases(release("EARLIER_NODE")).await;
 }
 
@@ -65,7 +65,7 @@ async fn emptied_members_are_rebuilt_when_some_members_run_release_0_2_0() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn members_join_in_both_directions_between_this_release_and_0_2_0() {
+async fn members_of_this_release_and_of_0_2_0_can_join_through_each_other() {
     scenarios::members_join_across_releases(release("SECOND_NODE")).await;
 }
 
@@ -83,7 +83,7 @@ async fn emptied_members_are_rebuilt_when_some_members_run_release_0_3_0() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn members_join_in_both_directions_between_this_release_and_0_3_0() {
+async fn members_of_this_release_and_of_0_3_0_can_join_through_each_other() {
     scenarios::members_join_across_releases(release("THIRD_NODE")).await;
 }
 

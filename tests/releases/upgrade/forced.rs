@@ -1,4 +1,4 @@
-//! The upgrade of a cluster that the previous release created with `RAFT_FORCE_NEW_CLUSTER`.
+//! Tests the upgrade of a cluster that the previous release created with `RAFT_FORCE_NEW_CLUSTER`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,8 +9,9 @@ use crate::scenarios::of_the_earlier_release;
 
 const FORCE: &str = "RAFT_FORCE_NEW_CLUSTER";
 
-/// Member 1 is forced into a new cluster, which an upgraded member 2 joins. When member 3 returns
-/// with the old data and the old release, member 2 must make it exit, although member 1 is down.
+/// Member 1 starts a new cluster with `RAFT_FORCE_NEW_CLUSTER`. Member 2 is upgraded, and joins
+/// that cluster. Then member 3 returns with its old data and the old release, while member 1 is
+/// down. Member 2 must make member 3 exit.
 pub async fn upgraded_member_stops_old_machine(earlier: PathBuf) {
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     cluster.client(3).surely_put("key", "value").await;

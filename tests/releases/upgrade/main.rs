@@ -1,4 +1,5 @@
-//! The upgrade from the previous release, 0.4.0, and the rollback. `PREVIOUS_NODE` is its binary.
+//! Tests the upgrade from the previous release, 0.4.0, and the rollback to it. `PREVIOUS_NODE`
+//! names the binary of that release.
 
 mod forced;
 mod scenarios;
@@ -13,19 +14,19 @@ async fn rolling_upgrade_and_rollback_work_with_the_previous_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn commands_are_compatible_with_previous_release() {
+async fn this_and_the_previous_release_apply_each_others_log_commands() {
     scenarios::commands_are_compatible(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn snapshots_are_compatible_with_previous_release() {
+async fn this_and_the_previous_release_install_each_others_snapshots() {
     scenarios::snapshots_are_compatible(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn log_segments_are_compatible_with_previous_release() {
+async fn this_and_the_previous_release_read_each_others_log_segments() {
     scenarios::log_segments_are_compatible(release("PREVIOUS_NODE")).await;
 }
 
@@ -37,12 +38,12 @@ async fn emptied_members_are_rebuilt_when_some_members_run_the_previous_release(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn members_join_in_both_directions_between_this_and_the_previous_release() {
+async fn members_of_this_and_the_previous_release_can_join_through_each_other() {
     scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn member_left_out_of_a_forced_cluster_exits_when_it_meets_an_upgraded_member() {
+async fn upgraded_member_makes_a_former_peer_exit_after_force_new_cluster() {
     forced::upgraded_member_stops_old_machine(release("PREVIOUS_NODE")).await;
 }

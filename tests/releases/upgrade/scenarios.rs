@@ -1,5 +1,5 @@
-//! Clusters with members of this release and of an `earlier` one, during an upgrade and a
-//! downgrade. The suite `older_releases` shares these scenarios.
+//! Test scenarios for upgrades and downgrades, in which a cluster mixes this release with an
+//! earlier release. The suite `older_releases` uses them too.
 
 use std::fs;
 use std::path::PathBuf;
