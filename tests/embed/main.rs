@@ -1,4 +1,4 @@
-//! The embedded cluster, as the tests of other programs use it.
+//! Tests the embedded cluster through the API that other programs use in their tests.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by its panic")]
 
@@ -40,7 +40,7 @@ fn size_bytes(directory: &Path) -> u64 {
 }
 
 #[tokio::test]
-async fn data_survives_kill_stop_and_restart() {
+async fn embedded_cluster_keeps_its_data_when_killed_or_stopped_members_restart() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(3).unwrap();
     let (endpoints, first) = (cluster.endpoints(), cluster.leader().unwrap());
@@ -64,7 +64,7 @@ async fn data_survives_kill_stop_and_restart() {
 }
 
 #[tokio::test]
-async fn data_directory_is_small_and_is_deleted_when_the_cluster_is_dropped() {
+async fn embedded_cluster_deletes_its_small_data_directory_when_dropped() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(1).unwrap();
     client(cluster.endpoints().remove(0)).put(put(vec![7])).await.unwrap();
@@ -76,7 +76,7 @@ async fn data_directory_is_small_and_is_deleted_when_the_cluster_is_dropped() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn dropping_the_cluster_ends_all_its_threads() {
+async fn dropping_an_embedded_cluster_ends_all_its_threads() {
     let _alone = ALONE.lock().await;
     // Count only the cluster's threads. The test runner names its threads after this binary or
     // after a test, and every test name contains an underscore.
@@ -99,7 +99,7 @@ async fn dropping_the_cluster_ends_all_its_threads() {
 }
 
 #[tokio::test]
-async fn disk_error_is_returned() {
+async fn embedded_cluster_returns_an_error_after_the_disk_of_a_member_fails() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(1).unwrap();
     let mut kv = client(cluster.endpoints().remove(0));
@@ -118,7 +118,7 @@ async fn disk_error_is_returned() {
 }
 
 #[tokio::test]
-async fn invalid_settings_return_an_error() {
+async fn embedded_cluster_refuses_to_start_with_invalid_settings() {
     let _alone = ALONE.lock().await;
     assert!(matches!(Cluster::start(0), Err(Error::NoMembers)));
     let error = Cluster::builder(1).env("RAFT_QUOTA_BYTES", "plenty").start().unwrap_err();
@@ -126,7 +126,7 @@ async fn invalid_settings_return_an_error() {
 }
 
 #[tokio::test]
-async fn isolated_member_is_stale_until_it_is_healed() {
+async fn isolated_embedded_member_serves_stale_data_until_it_is_reconnected() {
     let _alone = ALONE.lock().await;
     let cluster = AsyncCluster::start(3).await.unwrap();
     let (endpoints, old) = (cluster.endpoints(), cluster.leader().await.unwrap());
@@ -155,7 +155,7 @@ async fn isolated_member_is_stale_until_it_is_healed() {
 }
 
 #[tokio::test]
-async fn wiped_members_are_rebuilt() {
+async fn embedded_members_are_rebuilt_after_their_data_is_wiped() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(3).unwrap();
     let endpoints = cluster.endpoints();
@@ -182,7 +182,7 @@ async fn wiped_member_can_be_stopped_while_the_cluster_has_no_quorum() {
 }
 
 #[tokio::test]
-async fn leadership_moves_to_any_member_that_runs() {
+async fn embedded_cluster_can_transfer_leadership_to_any_running_member() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::builder(3)
         .env("RAFT_ELECTION_TIMEOUT_MIN_MS", "5000")
@@ -213,14 +213,14 @@ async fn expire_lease_deletes_the_leased_keys() {
 }
 
 #[tokio::test]
-async fn cluster_with_custom_addressing_starts_but_cannot_isolate_members() {
+async fn embedded_cluster_refuses_to_isolate_members_when_a_node_id_is_set_by_hand() {
     let _alone = ALONE.lock().await;
     let cluster = Cluster::builder(2).member_env(0, "RAFT_NODE_ID", "1").start().unwrap();
     assert!(matches!(cluster.isolate(0), Err(Error::NotIsolable)));
 }
 
 #[tokio::test]
-async fn replica_serves_and_never_leads() {
+async fn embedded_replica_serves_clients_but_cannot_become_leader() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::builder(1).replicas(2).start().unwrap();
     let endpoints = cluster.endpoints();
