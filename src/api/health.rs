@@ -27,8 +27,8 @@ const PEER_WATCHES_MAX: usize = 256;
 /// returns `SERVING` once that member is ready and is no longer waiting to become the leader.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
-/// The health service name with which the leader verifies a forwarded leadership transfer. This
-/// member knows the name only while it forwards a transfer to `target`.
+/// A health service name that exists only while this member forwards a request to transfer
+/// leadership to `target`. The leader queries the name to verify that request.
 pub(super) fn transfer_to(target: NodeId) -> String {
     format!("transfer-to-{target}")
 }
@@ -148,7 +148,7 @@ fn verdicts(
         let (mut health, reported) = watching?;
         let has_changed = |status: &node::Status| Some(question.answer(status).status) != reported;
         let next = health.wait_for(|status| status.shutting_down || has_changed(status));
-        // `wait_for` fails only if the member has stopped. End the stream in that case.
+        // `wait_for` fails only if the member has stopped. End the health watch in that case.
         let status = Arc::clone(&*next.await.ok()?);
         if !has_changed(&status) {
             return None;
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn health_watch_reports_only_changes() {
+    fn health_watch_does_not_repeat_an_unchanged_status() {
         let statuses = [false, false, true, true, false].map(|ready| status(ready, false));
         let expected = [NOT_SERVING, SERVING, NOT_SERVING].to_vec();
         assert_eq!(watched(Question::Ready, &statuses), (expected, false));

@@ -157,7 +157,8 @@ pub fn client_service(
     forwarding_service(server, None, http, rpcs, names, schemes, logs)
 }
 
-/// [`client_service`], with a `forwarder` for the calls that this member cannot serve.
+/// Like [`client_service`], but uses `forwarder` to pass on the calls that this member cannot
+/// serve.
 pub(crate) fn forwarding_service(
     server: Server,
     forwarder: Option<Forwarder>,
@@ -219,7 +220,7 @@ pub(crate) fn peer_routes_of<S>(
     Routes::from(services.into_axum_router().layer(receive))
 }
 
-/// Adds gRPC reflection (`v1` and `v1alpha`), which lists only the services in `served`.
+/// Adds gRPC reflection (`v1` and `v1alpha`). Reflection lists only the services named in `served`.
 fn with_reflection(services: Routes, descriptors: &'static [u8], served: &[&str]) -> Routes {
     let builder = || {
         let builder = Builder::configure()

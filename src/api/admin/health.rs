@@ -66,7 +66,7 @@ mod tests {
     use super::body;
 
     #[test]
-    fn body_is_byte_for_byte_what_etcd_sends() {
+    fn health_response_body_is_identical_to_etcds() {
         assert_eq!(body(true, ""), r#"{"health":"true","reason":""}"#);
         assert_eq!(
             body(false, "RAFT NO LEADER"),

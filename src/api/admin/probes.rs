@@ -28,7 +28,8 @@ enum Check {
     SerializableRead,
     /// A client's linearizable read succeeds.
     LinearizableRead,
-    /// Applying has not halted at a committed entry that this release is too old to understand.
+    /// Checks that the member still applies entries. Applying halts at a committed entry that this
+    /// release is too old to understand.
     Apply,
     /// This member is a voter or a replica.
     NonLearner,
@@ -207,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probe_fails_only_if_a_write_locks_the_store_beyond_the_limit() {
+    fn health_probe_fails_when_a_write_locks_the_store_for_too_long() {
         assert_eq!(check_write_time(Duration::from_mins(4)), Ok(()));
         let hung = check_write_time(Duration::from_mins(6));
         assert_eq!(hung, Err("the store has been locked by one write for 360 s".to_owned()));

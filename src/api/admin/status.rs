@@ -202,7 +202,7 @@ mod tests {
     use crate::raft::{Index, NodeId};
 
     #[test]
-    fn peers_include_a_member_without_contact() {
+    fn status_route_lists_a_peer_that_was_never_reached() {
         let [local, reached, silent] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
         let member = |id| Member {
             id,

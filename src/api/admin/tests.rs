@@ -153,7 +153,7 @@ async fn without_a_leader_a_member_is_alive_and_not_ready() {
 }
 
 #[tokio::test]
-async fn member_halted_at_an_unknown_entry_is_alive_but_not_ready() {
+async fn member_halted_by_an_unsupported_log_entry_is_alive_but_not_ready() {
     let routes = routes(|status| status.halted_before = Some(Index(7)));
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"), "a restart would not help");
     let failed = "[-]apply failed: entry 7 is not understood: start a later release\n\n";
@@ -218,14 +218,14 @@ async fn stalled_event_loop_fails_livez() {
 }
 
 #[tokio::test]
-async fn unknown_probe_check_returns_404() {
+async fn request_for_an_unknown_health_check_returns_404() {
     let routes = routes(|_| {});
     assert_eq!(get(&routes, "/readyz/nonsense").await.0, StatusCode::NOT_FOUND);
     assert_eq!(get(&routes, "/livez/linearizable_read").await.0, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn admin_routes_accept_only_get_head_and_options() {
+async fn admin_routes_accept_only_the_http_methods_get_head_and_options() {
     let routes = routes(|_| {});
     let paths = [
         "/",
@@ -251,7 +251,7 @@ async fn admin_routes_accept_only_get_head_and_options() {
 }
 
 #[tokio::test]
-async fn failing_probe_also_fails_for_head_and_options() {
+async fn failing_health_probe_also_fails_for_http_head_and_options_requests() {
     let routes = routes(|status| status.halted_before = Some(Index(7)));
     for method in [Method::HEAD, Method::OPTIONS] {
         for path in ["/health?serializable=true", "/readyz/apply"] {
@@ -278,7 +278,7 @@ async fn status_route_returns_the_member_state_as_json() {
 }
 
 #[tokio::test]
-async fn content_security_policy_allows_only_the_own_origin() {
+async fn console_content_security_policy_forbids_foreign_origins() {
     let routes = routes(|_| {});
     let request = Request::builder().uri("/").body(Body::empty()).expect("a valid request");
     let response = routes.oneshot(request).await.expect("infallible");
@@ -288,7 +288,7 @@ async fn content_security_policy_allows_only_the_own_origin() {
 }
 
 #[tokio::test]
-async fn only_listed_console_files_are_served() {
+async fn console_serves_only_its_embedded_files() {
     let routes = routes(|_| {});
     assert_eq!(get(&routes, "/console/lib/dom.js").await.0, StatusCode::OK);
     for path in ["/console/mod.rs", "/console/../status", "/console/lib"] {
@@ -297,7 +297,7 @@ async fn only_listed_console_files_are_served() {
 }
 
 #[test]
-fn query_values_finds_bare_repeated_and_absent_parameters() {
+fn url_query_parser_returns_every_value_of_a_parameter() {
     let query = Some("verbose&exclude=NOSPACE&exclude=&serializable=true");
     assert_eq!(query_values(query, "verbose"), [""]);
     assert_eq!(query_values(query, "exclude"), ["NOSPACE", ""]);
@@ -307,7 +307,7 @@ fn query_values_finds_bare_repeated_and_absent_parameters() {
 }
 
 #[tokio::test]
-async fn cluster_route_streams_member_reports_without_repeating_load_samples() {
+async fn console_event_stream_sends_each_load_sample_only_once() {
     let request = Request::builder().uri("/cluster").body(Body::empty()).expect("a valid request");
     let response = routes(|_| {}).oneshot(request).await.expect("infallible");
     assert_eq!(response.headers()[header::CONTENT_TYPE], "text/event-stream");

@@ -13,7 +13,7 @@ use crate::raft::{ChangeError, NodeId, TargetRole};
 use super::context::Context;
 use super::error::to_status;
 
-/// The schemes in the URLs of members.
+/// The URL schemes (`http` or `https`) of the members' peer and client addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schemes {
     /// The scheme of peer URLs.
@@ -22,7 +22,8 @@ pub struct Schemes {
     pub clients: Scheme,
 }
 
-/// The scheme of a URL. All members use the same schemes, so the local ones apply to all.
+/// A URL scheme. All members are configured alike, so this member's schemes are used for every
+/// member's URLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     /// Plain text.

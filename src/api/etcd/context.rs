@@ -52,7 +52,7 @@ impl Login {
 pub(crate) struct Call {
     pub(super) context: Arc<Context>,
     pub(super) caller: Caller,
-    /// Whether a stream ends when the member has no leader.
+    /// Whether the client asked for its stream to end when the member has no leader.
     pub(super) requires_leader: bool,
     pub(super) traffic: Traffic,
     pub(super) client: Option<IpAddr>,

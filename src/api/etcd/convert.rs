@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_without_content_is_refused_at_any_depth() {
+    fn txn_with_an_empty_operation_is_refused_at_any_nesting_depth() {
         let empty = || pb::RequestOp { request: None };
         let inner = pb::TxnRequest { failure: vec![empty()], ..Default::default() };
         let nested = pb::RequestOp { request: Some(Op::RequestTxn(inner)) };

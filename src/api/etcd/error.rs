@@ -128,7 +128,8 @@ const fn request_row(error: RequestError) -> (Code, &'static str) {
 /// because etcd waits instead of refusing.
 const fn change_row(why: ChangeError) -> (Code, &'static str) {
     match why {
-        // Clients never see `InTouch`: it only refuses a member's request to rejoin.
+        // Clients never see the error `InTouch`. It is returned only to a member that asks to
+        // rejoin.
         ChangeError::InProgress
         | ChangeError::InTouch
         | ChangeError::LeaderNotReady
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn status_codes_match_etcd() {
+    fn errors_map_to_the_same_grpc_status_codes_as_in_etcd() {
         assert_eq!(to_status(RequestError::NoLeader).code(), Code::Unavailable);
         assert_eq!(to_status(RequestError::TooManyRequests).code(), Code::ResourceExhausted);
         assert_eq!(to_status(RequestError::NoSpace).code(), Code::ResourceExhausted);

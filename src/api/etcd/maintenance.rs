@@ -184,7 +184,9 @@ impl Maintenance for MaintenanceService {
             Ok(DowngradeAction::Validate) => check_downgrade(&version).map_err(to_status)?,
             Ok(DowngradeAction::Enable) => {
                 check_downgrade(&version).map_err(to_status)?;
-                return Err(unsupported("downgrading (there is one version of the stored data)"));
+                return Err(Status::unimplemented(
+                    "downgrading is not supported: the stored data has only one format version",
+                ));
             }
             // There is never a downgrade in progress, so there is nothing to cancel.
             Ok(DowngradeAction::Cancel) => {}
@@ -227,10 +229,6 @@ fn alarm_text(alarm: &pb::AlarmMember) -> String {
     format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
 }
 
-fn unsupported(what: &str) -> Status {
-    Status::unimplemented(format!("{what} is not supported"))
-}
-
 /// Converts a size to the `i64` that etcd's messages use. Real sizes are far below `i64::MAX`.
 fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
@@ -241,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn downgrade_target_is_the_previous_minor_version() {
+    fn downgrade_validation_accepts_only_the_previous_minor_version() {
         for target in ["3.5", "3.5.0", "3.5.30", "3.5.1-rc.0"] {
             assert_eq!(check_downgrade(target), Ok(()), "{target}");
         }

@@ -149,7 +149,7 @@ struct Sending {
     /// Bytes that have been exported but not sent yet.
     ready: BytesMut,
     is_exported: bool,
-    /// The size of the file, which is known after its first part.
+    /// The size of the snapshot file. It is known once the first part has been exported.
     total_bytes: u64,
     sent_bytes: u64,
     /// The running hash of the file. `None` once the hash has been sent.

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_counted_at_every_depth() {
+    fn txn_operation_limit_includes_the_operations_of_nested_txns() {
         check(&EMPTY.repeat(OPS_MAX)).expect("exactly the limit is accepted");
         assert_too_many(&EMPTY.repeat(OPS_MAX + 1));
         let many = pb::TxnRequest::decode(&EMPTY.repeat(OPS_MAX)[..]).expect("decoded");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_limit_matches_the_decoder() {
+    fn txn_depth_check_accepts_the_same_nesting_as_the_protobuf_decoder() {
         let put = pb::RequestOp { request: Some(Request::RequestPut(pb::PutRequest::default())) };
         let innermost = pb::TxnRequest { success: vec![put], ..Default::default() };
         let of_depth = |depth| (1..depth).fold(innermost.clone(), |txn, _| nested(txn));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn field_longer_than_its_message_is_refused() {
+    fn txn_is_refused_when_a_protobuf_field_overruns_its_enclosing_message() {
         // The operation declares 3 bytes, but the transaction nested in it declares 1024.
         let request = [&[0x12, 3, 0x22, 0x80, 8][..], &EMPTY.repeat(512)].concat();
         assert_eq!(check(&request).expect_err("malformed").code(), Code::Internal);

@@ -30,7 +30,7 @@ pub(super) struct Writer {
     descriptor: MessageDescriptor,
     /// Whether each message is a line `{"result":...}`.
     lines: bool,
-    /// Bytes that have arrived and could not be written yet.
+    /// Protobuf bytes that have arrived, but could not be converted to JSON yet.
     bytes: Vec<u8>,
     /// The stack of unfinished nested messages, with the innermost last.
     open: Vec<Open>,
@@ -61,7 +61,7 @@ impl Writer {
         Self { descriptor, lines, bytes: Vec::new(), open: Vec::new(), value_left: None }
     }
 
-    /// Takes the next `bytes`, and writes to `out` as much as possible.
+    /// Accepts the next protobuf `bytes`, and appends as much JSON as possible to `out`.
     pub(super) fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         let mut all = std::mem::take(&mut self.bytes);
         all.extend_from_slice(bytes);
@@ -79,7 +79,8 @@ impl Writer {
         self.bytes.is_empty() && self.open.is_empty()
     }
 
-    /// Writes the next piece. Returns the number of bytes consumed, or `None` if more are needed.
+    /// Converts the next piece of the protobuf `bytes` to JSON. Returns the number of bytes
+    /// consumed, or `None` if more input is needed.
     fn step(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
         if let Some(left) = self.value_left {
             return Ok(self.continue_value(left, bytes, out));

@@ -75,8 +75,8 @@ struct Gateway<S> {
     json_bytes_max: usize,
 }
 
-/// Serves the paths below `/v3/` by calls to `calls`, whose messages have at most
-/// `message_bytes_max` bytes.
+/// Builds the JSON gateway's routes below `/v3/`. `calls` is the gRPC service that handles the
+/// converted requests, and `message_bytes_max` is its message size limit.
 pub fn router<S: Calls>(calls: S, message_bytes_max: usize) -> Router {
     let json_bytes_max = message_bytes_max.saturating_mul(JSON_BYTES_PER_MESSAGE_BYTE);
     let gateway = Gateway { calls, json_bytes_max };

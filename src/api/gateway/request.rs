@@ -220,7 +220,7 @@ struct Requests {
     objects: Objects,
     descriptor: MessageDescriptor,
     bytes_max: usize,
-    /// Reports an invalid request. `None` once the requests have ended.
+    /// The channel for the error of an invalid request. `None` once the request stream has ended.
     fault: Option<oneshot::Sender<Status>>,
 }
 
@@ -260,7 +260,7 @@ impl Requests {
 #[derive(Debug, Default)]
 pub(super) struct Objects {
     bytes: BytesMut,
-    /// How many bytes of the first buffered object have been scanned for its end.
+    /// How many buffered bytes have been searched for the end of the current JSON object.
     seen: usize,
     nesting: Nesting,
 }

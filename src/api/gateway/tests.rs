@@ -22,7 +22,7 @@ use crate::proto::{CLIENT_DESCRIPTORS, etcdserverpb as pb, mvccpb};
 const BYTES_MAX: usize = 1 << 20;
 
 #[test]
-fn every_etcd_path_has_a_route() {
+fn gateway_has_a_route_for_every_json_path_of_etcd() {
     let listed = include_str!("paths.txt");
     let listed: BTreeSet<&str> = listed.split_whitespace().collect();
     let routes = Routes::from_descriptors();
@@ -142,7 +142,7 @@ fn large_value_is_converted_to_json_incrementally() {
 }
 
 #[test]
-fn malformed_messages_are_refused() {
+fn json_conversion_fails_for_a_malformed_protobuf_response() {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("compiled in");
     let descriptor = pool.get_message_by_name("etcdserverpb.RangeResponse").expect("a message");
     for bytes in [
@@ -198,7 +198,7 @@ fn request_parser_accepts_json_variants_and_rejects_invalid_input() {
 }
 
 #[test]
-fn base64_may_have_line_breaks() {
+fn gateway_accepts_line_breaks_in_base64_values() {
     let json = r#"{"success": [{"requestPut": {"key": "Zm\r\n9v\n", "value": "Ym\u000aE=\n"}}]}"#;
     let txn: pb::TxnRequest = parsed("etcdserverpb.TxnRequest", json).expect("valid");
     let put = pb::PutRequest { key: "foo".into(), value: "ba".into(), ..Default::default() };
@@ -335,7 +335,7 @@ async fn posted(
 }
 
 #[tokio::test]
-async fn failed_call_has_an_http_error_status() {
+async fn gateway_returns_an_http_error_status_for_a_failed_grpc_call() {
     for (code, status) in [
         (tonic::Code::InvalidArgument, 400),
         (tonic::Code::OutOfRange, 400),
@@ -360,7 +360,7 @@ async fn failed_call_has_an_http_error_status() {
 }
 
 #[tokio::test]
-async fn failed_stream_ends_with_an_error_line() {
+async fn gateway_ends_a_failed_stream_with_a_json_error_line() {
     let frames = vec![Ok(keep_alive(1)), Ok(keep_alive(2)), Err(Status::unavailable("gone"))];
     let (status, text) = posted(Scripted::of(frames), "/v3/lease/keepalive", "{}", &[]).await;
     let lines = "{\"result\":{\"ID\":\"1\"}}\n{\"result\":{\"ID\":\"2\"}}\n\
@@ -369,7 +369,7 @@ async fn failed_stream_ends_with_an_error_line() {
 }
 
 #[tokio::test]
-async fn failure_after_the_headers_aborts_a_unary_response() {
+async fn gateway_aborts_a_unary_response_that_fails_after_its_headers_are_sent() {
     let value = "v".repeat(100_000);
     let kvs = vec![key_value(&value), key_value(&value)];
     let bytes = framed(&pb::RangeResponse { kvs, ..Default::default() });
@@ -384,7 +384,7 @@ async fn failure_after_the_headers_aborts_a_unary_response() {
 }
 
 #[tokio::test]
-async fn unary_response_succeeds_only_if_its_message_is_complete() {
+async fn gateway_fails_a_unary_call_whose_response_is_truncated() {
     let frames = || vec![Ok(put_response()), Err(Status::ok(""))];
     let (status, text) = posted(Scripted::of(frames()), "/v3/kv/put", "{}", &[]).await;
     let json = r#"{"header":{"raft_term":"4"}}"#;
@@ -397,7 +397,7 @@ async fn unary_response_succeeds_only_if_its_message_is_complete() {
 }
 
 #[tokio::test]
-async fn unknown_call_is_refused_as_in_etcd() {
+async fn gateway_refuses_an_unknown_call_as_etcd_does() {
     let service = || Scripted::of(vec![]);
     for path in ["/v3/", "/v3/kv", "/v3/kv/putx", "/v3/kv/rangestream", "/v3/kv/put/"] {
         let (status, text) = posted(service(), path, "", &[]).await;
@@ -417,7 +417,7 @@ async fn unknown_call_is_refused_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn invalid_streamed_request_ends_the_call() {
+async fn gateway_ends_a_streaming_call_when_a_request_is_invalid() {
     let silent = || Scripted { open: true, ..Scripted::of(vec![]) };
     for bad in ["x", "{", r#"{"ID":7}]"#, r#"{"ID":"x"}"#] {
         let (status, _) = posted(silent(), "/v3/lease/keepalive", bad, &[]).await;
@@ -426,7 +426,7 @@ async fn invalid_streamed_request_ends_the_call() {
 }
 
 #[tokio::test]
-async fn client_timeout_ends_a_call() {
+async fn gateway_ends_a_call_when_the_clients_timeout_expires() {
     let silent = Scripted { open: true, ..Scripted::of(vec![]) };
     let limit = [("grpc-timeout", "20m")];
     for path in ["/v3/kv/put", "/v3/watch"] {

@@ -13,7 +13,8 @@ use crate::telemetry::times::{EntryTime, Interval};
 
 use super::leader;
 
-/// Maximum number of log entries whose timings one call may request. No member asks for more.
+/// Maximum number of log entries whose timings one call may request. Genuine members stay within
+/// this limit.
 const ENTRIES_MAX: usize = 4096;
 
 /// Implements `raft.v1.Diagnostics`.

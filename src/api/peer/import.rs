@@ -63,7 +63,7 @@ impl Import for ImportService {
     }
 }
 
-/// The state of the member at the other end of `channel`.
+/// Asks the member at the other end of `channel` for the progress of its etcd import.
 pub(crate) async fn ask(channel: Channel, metadata: MetadataMap) -> Result<ImportState, Status> {
     let mut client = ImportClient::new(channel).max_decoding_message_size(BYTES_MAX);
     let request = Request::from_parts(metadata, Extensions::new(), wire::ImportStateRequest {});

@@ -10,7 +10,7 @@ use crate::proto::raft::leader_server::{Leader, LeaderServer};
 
 use super::membership;
 
-/// Maximum number of lease requests in one call. No member sends more.
+/// Maximum number of lease requests in one call. Genuine members stay within this limit.
 const QUESTIONS_MAX: usize = 4096;
 
 /// Implements `raft.v1.Leader`.

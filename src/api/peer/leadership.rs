@@ -47,12 +47,14 @@ impl Leadership for LeadershipService {
         let chosen = chosen.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?));
         let (target, service, role) = match chosen {
             Some(target) => (target, transfer_to(target), "the sender"),
-            None => (caller.id, PREFERRED_LEADER.to_owned(), "preferred"),
+            None => (caller.id, PREFERRED_LEADER.to_owned(), "the preferred leader"),
         };
         let confirmed =
             health_client::health(&self.dialer.to_member(from), &address, &service).await;
         confirmed.map_err(|why| {
-            Status::permission_denied(format!("node {from} is not confirmed as {role}: {why}"))
+            Status::permission_denied(format!(
+                "leadership transfer refused: node {from} is not confirmed as {role}: {why}"
+            ))
         })?;
         self.handle
             .request_leadership_transfer(Some(target), chosen.is_none())

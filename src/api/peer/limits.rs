@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streaming_request_is_passed_on_without_buffering() {
+    async fn peer_port_does_not_buffer_the_body_of_a_streaming_request() {
         let stream = request("/raft.v1.Raft/AppendEntries", endless());
         receive(stream).await.expect("passed on");
     }

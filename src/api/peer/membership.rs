@@ -21,7 +21,7 @@ use crate::raft::{
     ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
 };
 
-/// Limits the callers that wait for DNS lookups.
+/// Maximum number of rejoin requests that may wait for DNS lookups at once.
 const LOOKUPS_MAX: usize = 64;
 /// The timeout of a DNS lookup. It is half the timeout of a joining node's request.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,9 +72,9 @@ fn status_of(error: NotRegistered) -> Status {
         NotRegistered::MembersEmptied(ids) => {
             let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
             return Status::unavailable(format!(
-                "members {} have lost their data since this node met them, so the data directory \
-                 of this node may hold the only copy. Copy the directory if its data may be \
-                 needed, and empty it: then the node is accepted",
+                "members {} have lost their data since this node met them, so the data \
+                 directory of this node may hold the only copy. Copy the directory if its data \
+                 may be needed. Then empty it, so that the node can rejoin",
                 ids.join(", ")
             ));
         }
@@ -117,8 +117,8 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
             status
         }
         NotRegistered::Request(RequestError::Change(ChangeError::NoQuorum)) => Status::unavailable(
-            "the other members have no quorum: this member may have held the only copy of some \
-             writes",
+            "cannot rejoin while the other members have no quorum: this member may have held the \
+             only copy of some writes",
         ),
         other => refusal(other),
     }
@@ -128,7 +128,7 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
 pub(crate) struct MembershipService {
     membership: handlers::Membership<NoStore>,
     dialer: Dialer,
-    /// Limits the callers that wait for DNS lookups.
+    /// Limits how many rejoin requests may wait for DNS lookups at once.
     lookups: Semaphore,
 }
 
@@ -163,7 +163,9 @@ impl MembershipService {
         };
         self.membership.check_address(id, address).await.map_err(refusal_to_rejoin)?;
         let Ok(_permit) = self.lookups.try_acquire() else {
-            return Err(Status::unavailable("too many callers wait for DNS lookups"));
+            return Err(Status::unavailable(
+                "too many rejoin requests are waiting for DNS lookups",
+            ));
         };
         let found = self.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
             Status::unavailable(format!("could not resolve the address {address}: {error}"))
@@ -174,8 +176,8 @@ impl MembershipService {
         }
         let caller = caller.map_or_else(|| "nowhere".to_owned(), |ip| ip.to_string());
         Err(Status::unavailable(format!(
-            "the call comes from {caller}, and the member is at {address}: if there is a proxy in \
-             between, the members need TLS or RAFT_PEER_SECRET_FILE"
+            "cannot rejoin: the call comes from {caller}, but the member is at {address}. If \
+             there is a proxy in between, the members need TLS or RAFT_PEER_SECRET_FILE"
         )))
     }
 }
@@ -252,9 +254,9 @@ impl Replicas for ReplicasService {
     }
 }
 
-/// Refuses a node whose capacity is too small for the cluster's data. An existing member is checked
-/// for its current role, and `asks_to_vote` applies only to a new one. Nodes before release 0.4.0
-/// send no capacity, and always pass.
+/// Refuses a joining node whose capacity is too small for the cluster's data. The check depends on
+/// the node's role. An existing member keeps its current role; for a new member, `asks_to_vote`
+/// gives the role. Nodes before release 0.4.0 send no capacity, and always pass.
 async fn check_capacity(
     membership: &handlers::Membership<NoStore>,
     metadata: &MetadataMap,
@@ -348,7 +350,7 @@ mod tests {
         MembershipService::new(handlers::Membership::new(handle.without_store()), dialer)
     }
 
-    /// Checks a call from `ip`, without a certificate and without the secret.
+    /// Runs the caller check for an unauthenticated rejoin request from `ip`.
     async fn check(
         service: &MembershipService,
         ip: IpAddr,
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn cancelled_rejoin_requests_share_one_dns_lookup() {
+    async fn rejoin_requests_share_one_dns_lookup_even_when_they_are_cancelled() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
         let service = service(Dialer::with_lookup(move |_| {
@@ -396,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_address_is_a_client_error() {
+    fn peer_address_without_a_port_is_refused_as_an_invalid_argument() {
         let status = parse_address("node1").expect_err("there is no port");
         assert_eq!(status.code(), Code::InvalidArgument);
         assert!(status.message().contains("host:port"), "{status}");

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_positive_decimal_numbers() {
+    fn node_id_parser_accepts_only_positive_decimal_numbers() {
         assert_eq!(parse_id("7").map(NodeId::get), Some(7));
         assert_eq!(parse_id(&u64::MAX.to_string()).map(NodeId::get), Some(u64::MAX));
         for bad in ["", "0", "-1", "+1", " 1", "node1", "0x1", "1.0", "18446744073709551616"] {

@@ -24,8 +24,8 @@ const ADDRESSES_MAX: usize = 128;
 
 /// The metadata key for a [`wire::ReportDetails`].
 const DETAILS: &str = "details-bin";
-/// Maximum encoded size of the details, which must fit into a header as base64. Larger details are
-/// sent without their member list.
+/// Maximum encoded size of a survey report's `ReportDetails`, which must fit into a header as
+/// base64. Above this size, the member list is left out.
 const DETAILS_BYTES_MAX: usize = 8 << 10;
 
 /// The metadata key for a [`wire::ReportAncestry`].
@@ -37,7 +37,7 @@ enum Direction {
     Response,
 }
 
-/// The outcome of a survey of one address.
+/// The outcome of asking one peer address for the report on its data directory.
 pub(crate) enum Answer {
     Report(Box<Report>),
     /// The peer runs release 0.1.0, which has no survey service.
@@ -155,10 +155,10 @@ fn encode(
 ) -> wire::DirectoryReport {
     let ancestry = encode_ancestry(&report).encode_to_vec();
     metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
-    // In a request, report only the forced clusters that this member created itself with
-    // `RAFT_FORCE_NEW_CLUSTER`. A peer on release 0.4.0 attributes every entry of `left` to the
-    // caller. That peer then shuts down, unless the original member with the caller's id still
-    // responds.
+    // A survey request lists only the forced clusters that this member created itself, with
+    // `RAFT_FORCE_NEW_CLUSTER`. This protects peers on release 0.4.0, which assume that the caller
+    // forced every listed cluster. Such a peer would shut down, unless it still reached the
+    // original member with the caller's id.
     let mut forces = report.ancestry.forces;
     forces.retain(|force| direction == Direction::Response || force.by == report.id);
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn report_of_earlier_release_has_no_details() {
+    fn survey_report_from_an_older_release_gets_defaults_for_missing_fields() {
         let sent = encode(report(), Direction::Request, &mut MetadataMap::new());
         let read = decode(sent, &MetadataMap::new()).expect("valid");
         assert_eq!(
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_survey_request_omits_clusters_that_other_members_forced() {
+    fn old_format_survey_request_lists_only_clusters_forced_by_its_sender() {
         for (direction, expected) in
             [(Direction::Request, &[9][..]), (Direction::Response, &[6, 9])]
         {
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_drops_malformed_addresses_and_rejects_a_malformed_sender() {
+    fn malformed_member_addresses_are_dropped_from_a_received_survey_report() {
         let (mut local_report, mut metadata) = (report(), MetadataMap::new());
         let malformed = "node3:5001\nemptied".to_owned();
         local_report.addresses.insert(malformed.clone());

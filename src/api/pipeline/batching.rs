@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn busy_connection_does_not_yield_on_a_single_threaded_runtime() {
+    async fn response_batching_is_disabled_on_a_single_threaded_runtime() {
         assert_eq!(batching(async { 7 }, || true).now_or_never(), Some(7));
     }
 }

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_decompressed_up_to_the_limit() {
+    fn decompression_refuses_a_message_that_expands_beyond_the_size_limit() {
         for length in [0, 7, 100_000] {
             let value = vec![0; length];
             let decompressed = decompress(compressed(&value), 200_000).expect("it fits");
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_encoding_is_refused() {
+    fn request_with_an_unknown_compression_encoding_is_refused() {
         let take = |name: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(&GRPC_ENCODING, http::HeaderValue::from_static(name));

@@ -47,8 +47,8 @@ pub(super) enum Client {
 pub(super) enum Retry {
     ByStatus,
     /// Send a `GOAWAY`, so that the client's round-robin balancer stops using this connection. The
-    /// Go client needs this for streams. It makes two calls per attempt, a login and the stream, so
-    /// round robin could otherwise send the stream here every time.
+    /// Go client needs this for streams, because each of its attempts is two calls: a login, then
+    /// the stream. Round robin alone could therefore pick this member for the stream every time.
     ByGoAway,
     Never,
 }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn goaway_is_sent_only_to_client_libraries_that_then_retry() {
+    fn goaway_is_sent_only_to_client_libraries_that_retry_after_it() {
         for (name, client, agent, expected) in [
             ("Put", Client::Go, "grpc-go/1.71.1", Retry::ByStatus),
             ("Watch", Client::OldGo, "grpc-go/1.33.3", Retry::ByGoAway),

@@ -44,9 +44,9 @@ use super::response_body::trailers;
 /// The header that carries a [`ForwardedClient`] as base64 JSON. It is ignored outside tunnels.
 const CLIENT_HEADER: &str = "raft-forwarded-client";
 
-/// How long after the start of a search for a ready voter calls still wait for its result. This is
-/// enough for connecting and for an election. Later calls do not wait, so a partitioned member
-/// delays only its first calls.
+/// Calls wait for a ready voter only during this initial period of the search for one. The period
+/// is long enough to connect and to hold an election. Later calls do not wait, so a partitioned
+/// member delays only its first calls.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the forwarder looks at this member's state, and at the list of peers.

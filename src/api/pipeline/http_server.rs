@@ -36,9 +36,8 @@ const HEADER_BYTES_MAX: u32 = 512 << 10;
 /// The connection is closed after h2 has reset this many streams because of client errors.
 const ERROR_RESETS_MAX: usize = 4096;
 
-/// Maximum number of HTTP/2 streams that a client has reset while they were still waiting for hyper
-/// to accept them. Each takes 1 or 2 kB. The port's rate limiter throttles such a client before it
-/// reaches this limit.
+/// Limits the HTTP/2 streams that a client resets before hyper has accepted them. Each such stream
+/// takes 1 or 2 kB. The port's rate limiter throttles the client before it reaches this limit.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
 
 /// The versions of HTTP that a port speaks.

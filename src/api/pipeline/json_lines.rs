@@ -29,7 +29,7 @@ const NO_MEMORY: &str = concat!(
 struct Lines {
     /// The gateway's response body. `None` once it has ended.
     pieces: Option<Body>,
-    /// The unprocessed rest of the latest data frame from the gateway.
+    /// The part of the gateway's latest data frame that has not been split into lines yet.
     piece: Bytes,
     /// The incomplete line collected from earlier data frames.
     begun: Vec<u8>,
@@ -119,20 +119,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_frame_is_one_line() {
+    async fn json_stream_sends_each_line_as_exactly_one_body_frame() {
         let (frames, held_bytes) = frames(&["a\nb\nc", "", "d", "e\nf\n"]).await;
         assert_eq!(frames, ["a\n", "b\n", "cde\n", "f\n"]);
         assert_eq!(held_bytes, 4, "a buffered line keeps its reservation until it is dropped");
     }
 
     #[tokio::test]
-    async fn error_line_replaces_a_partly_buffered_json_line() {
+    async fn failed_json_stream_discards_its_incomplete_line_before_sending_the_error() {
         const ERROR: &str = "{\"error\":{\"code\":14}}\n";
         assert_eq!(frames(&["a\nb", ERROR]).await.0, ["a\n", ERROR]);
     }
 
     #[tokio::test]
-    async fn line_over_the_memory_budget_ends_the_stream_with_an_error() {
+    async fn json_stream_ends_with_an_error_when_a_line_exceeds_the_memory_budget() {
         let (frames, held_bytes) = frames(&["a\n123456", "123456\nb\n", "c\n"]).await;
         assert_eq!(frames, ["a\n", NO_MEMORY]);
         assert_eq!(held_bytes, 0);

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_call_of_every_service_of_the_client_port_is_listed() {
+    fn method_table_lists_every_grpc_method_of_the_client_port() {
         let mut declared = BTreeSet::new();
         for descriptors in [
             crate::proto::CLIENT_DESCRIPTORS,

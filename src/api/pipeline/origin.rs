@@ -35,8 +35,9 @@ pub struct Names {
 }
 
 impl Names {
-    /// Allows `own`, the name that this member advertises, and the names that the operator has
-    /// `listed`; `*` allows any. All are without ports.
+    /// Creates the allowlist of host names for browsers. `own` is the name that this member
+    /// advertises, and `listed` holds the operator's names, where `*` allows any. No name has a
+    /// port.
     pub fn new(own: &str, listed: &[String]) -> Self {
         let any = listed.iter().any(|name| name == "*");
         Self { any, own: own.to_owned(), listed: listed.to_vec(), ..Self::default() }

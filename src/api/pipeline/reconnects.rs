@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_host_must_wait_for_its_longest_pause_before_reconnecting() {
+    fn short_reconnection_delay_does_not_override_a_longer_one_for_the_same_host() {
         let from = |address: &str| ClientConnection::default().with_address(address.parse().ok());
         let (reconnects, now) = (Reconnects::default(), Instant::now());
         for name in ["LeaseKeepAlive", "Put"] {

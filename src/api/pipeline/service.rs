@@ -37,10 +37,12 @@ use super::router::{Multiplexer, Route};
 /// requests of one connection.
 const BUDGET_BYTES: usize = 256 << 20;
 
-/// The memory of a request without its headers and its message, as measured with idle streams.
+/// The fixed memory overhead of a request, excluding its headers and its message. The value was
+/// measured with idle streams.
 const REQUEST_BYTES: usize = 8 << 10;
 
-/// The maximum size of the decoded headers of a gRPC call: a token and little else.
+/// The maximum size of the decoded headers of a gRPC call. They normally hold little more than an
+/// auth token.
 const METADATA_BYTES_MAX: usize = 32 << 10;
 
 fn has_grpc_type(headers: &HeaderMap) -> bool {
@@ -59,7 +61,8 @@ fn budget(bytes: usize, metrics: RequestMetrics) -> Arc<FairBudget> {
     Arc::new(FairBudget::new(bytes, bytes / 2).counted_in(metrics.memory_bytes, metrics.refused))
 }
 
-/// The name of the JSON call at `path`, such as `kv/put`, if it is one.
+/// The name of the JSON gateway call at `path`, such as `kv/put`. `None` for a path outside the
+/// gateway.
 fn json_call(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
@@ -145,8 +148,9 @@ impl ClientService {
             Route::Method(at) if METHODS[at].is(SMALL) => NAME_BYTES_MAX,
             _ => self.multiplexer.message_bytes_max(),
         };
-        // If the call may have to wait, keep its message's memory reserved until the response. Long
-        // calls may wait for days, and calls to a member that is not ready for seconds.
+        // If the call might wait, keep the request's memory reserved until it is answered. A
+        // long-lived call, such as `Lock`, can wait for days. A call to a member that is not ready
+        // can wait for seconds.
         let mut keeps_message = kind != arrival
             || (arrival == RequestKind::Single && !self.multiplexer.server().is_ready());
         let delivery = if route == Route::Http {
@@ -297,7 +301,8 @@ impl Future for ClientServiceFuture {
     }
 }
 
-/// Wraps `response` so that it holds `admitted` until it is fully sent.
+/// Wraps `response` so that the request's memory reservations (`admitted`) are held until the
+/// response is fully sent.
 fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<Body> {
     match admitted {
         Some(mut admitted) if !response.body().is_end_stream() => {
@@ -311,7 +316,8 @@ fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<
     }
 }
 
-/// Counts the bytes of `body`, and holds the reservations of `admitted` as long as `body` exists.
+/// Wraps a response `body` to count the bytes sent. The wrapper holds the request's memory
+/// reservations (`admitted`) until it is dropped.
 fn sending(body: Body, admitted: Admitted) -> Body {
     let is_grpc = admitted.is_grpc;
     let count = move |frame: &Frame<Bytes>| {
@@ -336,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_metadata_is_refused_and_counted() {
+    fn call_with_oversized_grpc_metadata_is_refused_and_counted() {
         let budget = FairBudget::default();
         check_metadata(METADATA_BYTES_MAX, &budget).expect("it fits");
         let status = check_metadata(METADATA_BYTES_MAX + 1, &budget).expect_err("too much");

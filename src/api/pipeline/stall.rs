@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn connection_progress_extends_the_stall_timeout_up_to_the_maximum() {
+    async fn stalled_response_gets_a_longer_timeout_while_its_connection_makes_progress() {
         assert_eq!(time_until_cancel(0).await, STALL_TIMEOUT);
         assert_eq!(time_until_cancel(2).await, STALL_TIMEOUT, "replies to pings are no progress");
         assert_eq!(time_until_cancel(100).await, STALL_MAX);

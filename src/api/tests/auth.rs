@@ -1,4 +1,4 @@
-//! Which calls a client may make, by the token or the certificate that it presents.
+//! Tests which calls a client may make, depending on its token or certificate.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -338,7 +338,7 @@ async fn every_call_checks_its_permission() {
 }
 
 #[tokio::test]
-async fn read_authorized_earlier_is_refused_after_auth_is_enabled() {
+async fn anonymous_read_in_flight_is_refused_when_auth_is_enabled() {
     let node = member(true).await;
     with_users(&node).await;
     let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
@@ -375,7 +375,7 @@ async fn login_succeeds_only_with_the_correct_password() {
 }
 
 #[tokio::test]
-async fn token_in_either_header_overrides_the_certificate() {
+async fn auth_token_takes_precedence_over_the_client_certificate() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;
@@ -539,7 +539,7 @@ fn brief(line: &str) -> [String; 3] {
 }
 
 #[tokio::test]
-async fn cancelled_call_is_audited() {
+async fn cancelled_call_is_recorded_in_the_audit_log() {
     let node = member(true).await;
     with_users(&node).await;
     let name = Bytes::from("bob".to_owned()).encode_to_vec();
@@ -551,7 +551,7 @@ async fn cancelled_call_is_audited() {
 }
 
 #[tokio::test]
-async fn forged_token_is_audited_without_a_user() {
+async fn audit_log_names_no_user_for_a_call_with_a_forged_token() {
     let node = member(true).await;
     with_users(&node).await;
     let forged = URL_SAFE_NO_PAD.encode([&[1_u8][..], &[0x7f; 16], b"root"].concat());

@@ -109,7 +109,7 @@ async fn member_in_a_transient_state_returns_errors_that_clients_retry() {
 }
 
 #[tokio::test]
-async fn member_without_recent_data_refuses_a_snapshot() {
+async fn member_without_recent_data_refuses_a_clients_snapshot_request() {
     for (state, leads, change) in STATES {
         let node = member(leads).await;
         node.become_unready(change);
@@ -155,7 +155,7 @@ async fn stream_that_requires_a_leader_waits_for_an_election() {
 }
 
 #[tokio::test]
-async fn long_write_delays_reads_but_not_probes() {
+async fn health_check_is_answered_while_a_long_write_locks_the_store() {
     let node = member(true).await;
     let (mut kv, handle) = (KvClient::new(node.client.clone()), node.handle.clone());
     let closed = handle.store_gate().close();
@@ -170,7 +170,7 @@ async fn long_write_delays_reads_but_not_probes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_waits_for_an_election_but_not_for_a_long_catch_up() {
+async fn write_at_a_starting_member_is_refused_when_catching_up_takes_too_long() {
     for (leader, read_ms, expected) in [
         (None, 3000, Ok(())),
         (Some(2), 100, Ok(())),

@@ -1,4 +1,4 @@
-//! What the health service reports while a member changes its state, and when it shuts down.
+//! Tests what the health service reports while a member changes its state, and when it shuts down.
 
 use tonic_health::pb::health_check_response::ServingStatus;
 
@@ -28,7 +28,7 @@ async fn health_is_answered_on_both_ports() {
 }
 
 #[tokio::test]
-async fn health_watch_reports_changes_and_ends_at_shutdown_on_both_ports() {
+async fn health_watch_reports_changes_until_shutdown_on_the_client_and_peer_ports() {
     for on_peer_port in [false, true] {
         let node = member(true).await;
         let mut health = HealthClient::new(if on_peer_port { node.peer } else { node.client });
@@ -65,7 +65,7 @@ async fn peer_port_limits_the_number_of_health_watches() {
 }
 
 #[tokio::test]
-async fn an_idle_keep_alive_ends_when_the_member_stops() {
+async fn idle_lease_keep_alive_stream_ends_when_the_member_stops() {
     let node = member(true).await;
     let nothing = tokio_stream::pending::<pb::LeaseKeepAliveRequest>();
     let opened = LeaseClient::new(node.client).lease_keep_alive(nothing).await;

@@ -39,7 +39,7 @@ async fn keep_alive(
 }
 
 #[tokio::test]
-async fn refused_keep_alive_ends_the_stream_after_earlier_responses() {
+async fn keep_alive_stream_answers_earlier_requests_before_it_ends_with_an_error() {
     let node = member(true).await;
     with_users(&node).await;
     grant(&node, 7).await;

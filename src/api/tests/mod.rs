@@ -232,7 +232,7 @@ fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, mes
 }
 
 #[tokio::test]
-async fn write_is_read_back_with_complete_headers() {
+async fn kv_response_headers_carry_the_cluster_id_member_id_revision_and_term() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     let header = |revision| {
@@ -256,7 +256,7 @@ async fn write_is_read_back_with_complete_headers() {
 }
 
 #[tokio::test]
-async fn multi_step_range_returns_all_keys() {
+async fn range_too_large_for_one_scan_step_returns_all_keys_in_order() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     for number in 0..1200 {
@@ -358,7 +358,7 @@ async fn long_read_yields_to_other_requests() {
 }
 
 #[tokio::test]
-async fn oversized_response_is_refused_without_effect() {
+async fn request_whose_response_would_be_too_large_is_refused_before_it_writes() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     // Store enough that a full range needs just over half of the response memory.
@@ -423,7 +423,7 @@ async fn oversized_requests_get_etcds_errors() {
 }
 
 #[tokio::test]
-async fn member_list_and_status_are_served() {
+async fn member_list_and_status_calls_report_the_urls_and_the_leader() {
     let node = member(true).await;
     let mut cluster = ClusterClient::new(node.client.clone());
     let request = pb::MemberListRequest { linearizable: true };
@@ -538,7 +538,7 @@ async fn learner_serves_only_calls_that_need_no_quorum() {
 }
 
 #[tokio::test]
-async fn calls_are_counted_by_final_status() {
+async fn grpc_metrics_count_calls_by_their_final_status_code() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     kv.put(put("k", "v")).await.expect("done");

@@ -1,4 +1,4 @@
-//! `RangeStream` returns the same keys and totals as `Range`.
+//! Tests that `RangeStream` returns the same keys and totals as `Range`.
 
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -39,7 +39,7 @@ fn joined(mut messages: Vec<pb::RangeResponse>) -> pb::RangeResponse {
 }
 
 #[tokio::test]
-async fn merged_range_stream_equals_range_response() {
+async fn range_stream_chunks_together_equal_the_unary_range_response() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     kilobytes(&mut kv, 300).await;
@@ -110,7 +110,7 @@ fn blank() -> kv::RangeRequest {
 }
 
 #[tokio::test]
-async fn range_stream_refuses_options_that_need_the_whole_range() {
+async fn range_stream_refuses_custom_sort_orders_and_revision_filters() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     let descending = pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..all() };

@@ -1,10 +1,10 @@
-//! `proto.NodeRegistration` over gRPC.
+//! Tests of the gRPC service `proto.NodeRegistration`.
 
 use super::*;
 use crate::proto::node::{RequestVoteArgs, Signal};
 
 #[tokio::test]
-async fn node_registration_is_served() {
+async fn node_registration_service_answers_list_heartbeat_and_vote_calls() {
     let node = member(true).await;
     let mut registration = NodeRegistrationClient::new(node.peer);
     let nodes = registration.get_nodes(Empty {}).await.expect("done").into_inner().nodes;

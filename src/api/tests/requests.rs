@@ -25,7 +25,7 @@ use super::{METHODS, TestServer, assert_refused, get, member, put};
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
 #[tokio::test]
-async fn compressed_messages_are_served_in_calls_and_in_streams() {
+async fn compressed_requests_are_accepted_in_unary_and_streaming_calls() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone()).send_compressed(GZIP);
     let value = vec![b'v'; 1000];
@@ -49,7 +49,7 @@ async fn compressed_messages_are_served_in_calls_and_in_streams() {
 }
 
 #[tokio::test]
-async fn lease_key_list_holds_response_memory_while_the_response_is_unread() {
+async fn response_with_lease_keys_keeps_its_memory_reserved_while_unread() {
     let node = member(true).await;
     let memory = node.server.response_memory();
     let all_bytes = memory.available_bytes();
@@ -119,7 +119,7 @@ async fn a_write_that_times_out_gets_a_status_that_clients_do_not_retry() {
 }
 
 #[tokio::test]
-async fn only_the_exact_path_of_a_method_is_served() {
+async fn grpc_call_is_refused_unless_its_path_matches_a_method_exactly() {
     let node = member(true).await;
     for (path, expected) in [
         ("/etcdserverpb.KV/x/Put", "unknown service etcdserverpb.KV/x"),
@@ -138,7 +138,7 @@ async fn only_the_exact_path_of_a_method_is_served() {
 }
 
 #[tokio::test]
-async fn learner_refuses_with_the_code_that_each_client_version_retries() {
+async fn learner_refuses_calls_with_a_status_code_that_the_clients_version_retries() {
     let node = member(true).await;
     node.become_learner();
     let (mut kv, text) = (KvClient::new(node.client), "etcdserver: rpc not supported for learner");

@@ -157,7 +157,7 @@ async fn watch_response_for_a_large_deletion_is_fragmented_only_on_request() {
 }
 
 #[tokio::test]
-async fn watch_request_flood_yields_to_other_tasks() {
+async fn flood_of_watch_requests_does_not_starve_other_tasks() {
     const REQUESTS: usize = 1000;
     let node = member(true).await;
     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -201,7 +201,7 @@ async fn refusal(channel: &Channel, path: &'static str, request: pb::PutRequest)
 }
 
 #[tokio::test]
-async fn malformed_request_ends_its_stream_with_a_status() {
+async fn malformed_request_ends_its_stream_with_a_grpc_error() {
     let node = member(true).await;
     for path in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
         let limit = REQUEST_BYTES_MAX + 512 * 1024;
@@ -217,7 +217,7 @@ async fn malformed_request_ends_its_stream_with_a_status() {
 }
 
 #[tokio::test]
-async fn election_observer_reports_the_leader_once_after_a_compaction() {
+async fn election_observer_started_after_a_compaction_does_not_replay_history() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     for (key, value) in [("e/1", "old"), ("other", "1"), ("other", "2")] {
@@ -236,7 +236,7 @@ async fn election_observer_reports_the_leader_once_after_a_compaction() {
 }
 
 #[tokio::test]
-async fn stream_requiring_a_leader_is_refused_without_one() {
+async fn watch_stream_that_requires_a_leader_is_refused_by_a_leaderless_member() {
     let node = member(false).await;
     let (_requests, asked) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(asked));

@@ -153,7 +153,7 @@ pub(super) const SECOND_CLUSTER: Card = Card {
 pub(super) const LEFT_BEHIND: Card = Card {
     kind: "left-behind",
     severity: Severity::Warning,
-    title: "A member has not joined the forced cluster",
+    title: "A member has not rejoined since RAFT_FORCE_NEW_CLUSTER",
     effect: "That member does not serve, and does not count for the quorum.",
     remedy: "Move its data directory away, and start it with an empty one. Keep the old directory, \
              which may hold writes that this cluster lacks. If its machine is lost, remove the \
@@ -190,7 +190,7 @@ pub(super) const RESTORE_IGNORED: Card = Card {
 pub(super) const HALTED: Card = Card {
     kind: "halted",
     severity: Severity::Critical,
-    title: "A member is too old for the log",
+    title: "A member's version is too old for the log",
     effect: "That member refuses its clients. It still votes.",
     remedy: "Upgrade that member.",
     command: None,
@@ -345,10 +345,10 @@ pub(super) const ARCHIVE: Card = Card {
     severity: Severity::Warning,
     title: "The archive is failing",
     effect: "No change in service, but some writes may not be restorable from the archive.",
-    remedy: "Check the place that RAFT_ARCHIVE_URL names, its space and its credentials, and \
-             that only this cluster writes there, with one key file on all members. The leader \
-             tries again by itself. Save a backup by hand meanwhile. After the repair, run \
-             `raft-node archive verify` where a member runs.",
+    remedy: "Check that the location in RAFT_ARCHIVE_URL has free space and accepts the \
+             credentials. Only this cluster may write there, and all members need the same key \
+             file. The leader tries again by itself. Save a backup by hand meanwhile. After the \
+             repair, run `raft-node archive verify` where a member runs.",
     command: None,
     manual: "docs/archive.md",
 };

@@ -240,11 +240,15 @@ impl Advisor<'_> {
                     self.find(&cards::CORRUPT, member, "is named in an alarm that a client raised");
                 }
                 (AlarmKind::Corrupt, true) if member == 0 => {
-                    let text = "No majority of the members has the same hash.".to_owned();
+                    let text = "No store hash is shared by a majority of the members.".to_owned();
                     self.add(&cards::CORRUPT, member, Finding { text, percent: None });
                 }
                 (AlarmKind::Corrupt, true) => {
-                    self.find(&cards::DIVERGED, member, "has a different hash from the majority");
+                    self.find(
+                        &cards::DIVERGED,
+                        member,
+                        "has a different store hash from the majority",
+                    );
                 }
             }
         }
@@ -281,8 +285,9 @@ impl Advisor<'_> {
         {
             let (name, larger) = (facts.name(roomiest.get()), ByteSize(other.quota_bytes));
             let predicate = format!(
-                "limits the cluster, because {name} has a quota of {larger}: give all members the \
-                 same memory limit and RAFT_QUOTA_BYTES, or remove the small member"
+                "limits the cluster to its own quota, although {name} has a quota of {larger}: \
+                 give all members the same memory limit and RAFT_QUOTA_BYTES, or remove the small \
+                 member"
             );
             self.find(card, id.get(), &predicate);
         }

@@ -84,7 +84,7 @@ fn with_report(change: impl FnOnce(&mut MemberReport)) -> String {
 }
 
 #[test]
-fn advice_appears_exactly_at_each_threshold() {
+fn each_advice_rule_fires_exactly_at_its_threshold() {
     let data = |bytes| with_report(|report| report.data_bytes = bytes);
     assert_eq!([79, 80].map(data), ["", "near-quota"]);
     let free = |mib: u64| with_report(|report| report.conditions.disk_free_bytes = Some(mib << 20));
@@ -100,7 +100,7 @@ fn advice_appears_exactly_at_each_threshold() {
 }
 
 #[test]
-fn ready_follower_gets_advice_when_an_archive_upload_is_overdue() {
+fn advice_reports_an_overdue_archive_upload_seen_by_a_ready_follower() {
     let with_lag = |lag_ms, ready| {
         with_report(|report| {
             report.ready = ready;
@@ -113,7 +113,7 @@ fn ready_follower_gets_advice_when_an_archive_upload_is_overdue() {
 }
 
 #[test]
-fn advice_reports_a_rollback_or_an_ignored_restore_or_a_second_cluster() {
+fn advice_reports_rolled_back_volumes_ignored_restores_and_second_clusters() {
     assert_eq!(with_report(|report| report.conditions.is_rolled_back = true), "rolled-back");
     assert_eq!(
         with_report(|report| report.conditions.is_restore_ignored = true),
@@ -150,7 +150,7 @@ fn reachable_member_with_a_late_report_is_not_reported_as_down() {
 }
 
 #[test]
-fn member_without_data_does_not_count_towards_the_quorum() {
+fn advice_does_not_count_a_member_without_data_towards_the_quorum() {
     let advice = [false, true].map(|lacks_data| {
         kinds(&[2], |members| {
             Arc::make_mut(members[0].report.as_mut().unwrap()).leader_confirmed = false;
@@ -175,7 +175,7 @@ fn member_with_intact_data_is_not_reported_as_rebuilding() {
 }
 
 #[test]
-fn snapshot_transfer_progress_is_shown_for_every_role() {
+fn advice_shows_the_progress_of_a_snapshot_transfer_to_a_voter_or_replica() {
     for (lacks_data, is_replica, expected) in
         [(true, true, "rebuilding"), (false, true, "replica"), (false, false, "lagging")]
     {
@@ -193,7 +193,7 @@ fn snapshot_transfer_progress_is_shown_for_every_role() {
 }
 
 #[test]
-fn silent_member_is_reported_as_rebuilding_until_its_rejoin_request_expires() {
+fn unreachable_member_is_reported_as_rebuilding_if_it_recently_asked_to_rejoin() {
     let advice = [10_000, 40_000].map(|now_ms| {
         kinds(&[2], |members| {
             members[2].silent = Some((Duration::ZERO, String::new()));
@@ -230,7 +230,7 @@ fn nospace_advice_names_the_fullest_member_and_a_usable_command() {
 }
 
 #[test]
-fn replica_problems_produce_only_replica_advice() {
+fn unreachable_lagging_or_full_replica_triggers_only_the_advice_for_replicas() {
     let of_replica = |reached: &[u64], ms, change: fn(&mut MemberView)| {
         kinds(reached, |members| {
             let replica = &mut members[2];
@@ -249,7 +249,7 @@ fn replica_problems_produce_only_replica_advice() {
 }
 
 #[test]
-fn leaderless_member_gives_no_advice_about_other_replicas() {
+fn advice_ignores_the_lag_of_remote_replicas_while_no_leader_is_known() {
     let is_blamed = |has_leader, viewer| {
         let change = |members: &mut [MemberView]| {
             let replica = &mut members[if viewer == "replica" { 0 } else { 2 }];
@@ -264,7 +264,7 @@ fn leaderless_member_gives_no_advice_about_other_replicas() {
 }
 
 #[test]
-fn member_counts_as_serving_only_with_a_fresh_report() {
+fn cluster_health_shows_a_member_as_serving_only_if_it_just_reported_ready() {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Link {
         Answers,

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn no_served_page_has_a_dead_link() {
+    fn embedded_manual_has_no_dead_links() {
         let mut count = 0;
         for (name, markdown) in PAGES {
             let page = render(markdown);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn link_to_an_unserved_file_is_rendered_as_plain_text() {
+    fn link_to_a_file_outside_the_embedded_manual_is_rendered_as_plain_text() {
         let page = render("## A `b`\n[one](adr/1.md#x), [two](../deploy/README.md) ![c](c.png)");
         let expected = "<h2 id=\"a-b\">A <code>b</code></h2>\n<p>one (docs/adr/1.md#x in the \
                         repository), two (deploy/README.md in the repository) </p>\n</main>\n";
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn section_in_the_path_redirects_to_its_anchor() {
+    fn manual_url_that_ends_in_a_section_name_redirects_to_the_sections_anchor() {
         let redirect = Found::Redirect("../recovery.md#two-histories".to_owned());
         assert_eq!(find("recovery.md/two-histories"), Some(redirect));
         for wrong in ["nothing.md", "nothing.md/a", "recovery.md/a\r\nb", "recovery.md//host"] {

@@ -54,9 +54,9 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Starts counting a request's memory in the empty reservation `held`, up to
-    /// `message_bytes_max`. If `until_answered` is given, it takes over the reservation when the
-    /// request body ends.
+    /// Starts counting a request's memory, up to `message_bytes_max`. `held` must be an empty
+    /// reservation. When the request body ends, the reservation moves into the slot
+    /// `until_answered`, if there is one.
     pub(super) fn new(
         held: Held,
         message_bytes_max: usize,
@@ -141,8 +141,8 @@ impl Assembly {
             return;
         }
         let piece = std::mem::take(&mut self.piece);
-        // Reserves the whole message at once: a growing buffer would be copied repeatedly, and end
-        // up to twice as large.
+        // Allocate space for the whole message at once. A growing buffer would be copied
+        // repeatedly, and could reach twice the message's size.
         let room_bytes = whole_bytes.unwrap_or(0).min(HEAD_BYTES + self.message_bytes_max);
         self.pieces.reserve(room_bytes.saturating_sub(self.pieces.len()));
         self.pieces.extend_from_slice(&piece);
@@ -213,7 +213,8 @@ pub(super) struct JsonObjects {
     /// How many bytes of the current object have arrived.
     bytes: usize,
     nesting: Nesting,
-    /// The peak size of the gateway's buffer. The peak counts, since the buffer might not shrink.
+    /// The peak size of the JSON gateway's buffer. Memory accounting uses the peak, because the
+    /// buffer might never shrink.
     most_bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Bodies of requests: their timeout, their memory, and the assembly of their messages.
+//! Tests of request bodies: their timeout, their memory, and the assembly of their messages.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -118,7 +118,7 @@ async fn next(body: &mut Arriving) -> Option<Result<Frame<Bytes>, Status>> {
 }
 
 #[tokio::test]
-async fn slow_request_is_received_completely() {
+async fn slowly_arriving_request_body_is_received_completely() {
     let slow = Slow::body(3, Duration::from_millis(5));
     let mut body = Arriving::new(slow, RequestKind::Single, BodyDelivery::Collected(0), None);
     for _ in 0..3 {
@@ -137,7 +137,7 @@ async fn stalled_request_times_out() {
 }
 
 #[tokio::test]
-async fn unary_message_reaches_the_service_only_after_the_request_has_ended() {
+async fn unary_request_is_held_back_until_the_client_has_ended_its_body() {
     let counted = Counted::new();
     let message = plain(&[7; 10_000]);
     for encoding in [Encoding::Identity, Encoding::Gzip] {
@@ -155,7 +155,7 @@ async fn unary_message_reaches_the_service_only_after_the_request_has_ended() {
 }
 
 #[tokio::test]
-async fn decompressed_message_stays_reserved_until_the_response() {
+async fn memory_of_a_decompressed_request_stays_reserved_until_it_is_answered() {
     let counted = Counted::new();
     let value = vec![0; MESSAGE_BYTES_MAX / 2];
     let body = Body::new(axum::body::Body::from(compressed(&value)));
@@ -170,7 +170,7 @@ async fn decompressed_message_stays_reserved_until_the_response() {
 }
 
 #[tokio::test]
-async fn grpc_stream_reserves_the_size_of_its_largest_message() {
+async fn grpc_stream_keeps_memory_reserved_for_its_largest_message_until_it_closes() {
     let counted = Counted::new();
     let value = vec![0; MESSAGE_BYTES_MAX / 2];
     for (encoding, large) in
@@ -188,7 +188,7 @@ async fn grpc_stream_reserves_the_size_of_its_largest_message() {
 }
 
 #[tokio::test]
-async fn json_stream_reserves_the_size_of_its_largest_object() {
+async fn json_stream_reserves_memory_for_its_largest_request_object() {
     let counted = Counted::new();
     let object = Bytes::from_static(br#"{"a": ["}\"{"]}"#);
     let begun = Bytes::from_static(br#"{"a": ""#);
@@ -236,7 +236,7 @@ mod assembly {
     }
 
     #[test]
-    fn messages_are_reassembled_at_any_split() {
+    fn grpc_messages_are_reassembled_from_chunks_of_any_size() {
         let messages = [plain(b"one"), plain(b""), plain(b"three")];
         let packed = [compressed(b"one"), plain(b""), compressed(b"three")];
         for (encoding, bytes) in
@@ -252,7 +252,7 @@ mod assembly {
     }
 
     #[test]
-    fn a_message_in_pieces_takes_no_more_memory_than_its_size() {
+    fn buffer_for_a_fragmented_request_message_is_no_larger_than_the_message() {
         let whole = plain(&vec![7; 100_000]);
         for first in [1, 1000] {
             let mut assembly =
@@ -267,7 +267,7 @@ mod assembly {
     }
 
     #[test]
-    fn truncated_message_is_passed_to_the_service() {
+    fn truncated_request_message_is_passed_to_the_grpc_service_unchanged() {
         let whole = compressed(b"cut short");
         for bytes in 1..whole.len() {
             let part = assembled(RequestKind::Single, Encoding::Gzip, &whole[..bytes], 7);
@@ -286,7 +286,7 @@ mod assembly {
     }
 
     #[test]
-    fn stream_memory_equals_its_largest_message() {
+    fn counted_memory_of_a_request_stream_does_not_shrink_after_a_small_message() {
         let mut assembly = Assembly::new(RequestKind::Stream, Encoding::Gzip, MESSAGE_BYTES_MAX);
         let large = compressed(&vec![0; MESSAGE_BYTES_MAX / 2]);
         assert!(large.len() < 2000, "the message must compress well");

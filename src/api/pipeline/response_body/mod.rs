@@ -158,7 +158,7 @@ impl Outgoing {
         (chunk, state.is_cancelled)
     }
 
-    /// Frees the parts on another thread, since it takes long to free millions of keys.
+    /// Frees the response's data on another thread, because freeing millions of keys is slow.
     fn free(&self, state: &mut State) {
         let left = (std::mem::take(&mut state.parts), state.reservation.take());
         if left.0.len() > 1 {
@@ -230,8 +230,8 @@ impl State {
         if out.is_empty() && value.is_none() {
             return false;
         }
-        // Attach the reservation for the newly encoded data to the piece that is sent last: `value`
-        // if present, and otherwise `out`.
+        // The memory of the newly encoded data must stay reserved until all of it is sent. So
+        // attach the reservation to the last piece: `value` if present, and otherwise `out`.
         let mut reservation =
             self.reservation.as_mut().map(|reservation| reservation.split(held_bytes));
         let value = value.filter(|value| !value.is_empty());

@@ -1,4 +1,4 @@
-//! Large responses: their encoding, their memory, and clients that stall.
+//! Tests of large responses: their encoding, their memory, and clients that stall.
 
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn memory() -> ResponseMemory {
     ResponseMemory::new(64 << 20, work)
 }
 
-/// Keys with values of all sizes, including empty ones and ones that are sent without a copy.
+/// Builds a store with values of many sizes, from empty to large enough to be sent without a copy.
 fn machine() -> Machine {
     let mut machine = Machine::new();
     for number in 0..2000_u64 {
@@ -138,7 +138,7 @@ async fn txn_response_is_the_same_whether_encoded_in_chunks_or_at_once() {
 }
 
 #[tokio::test]
-async fn body_yields_between_chunks() {
+async fn large_response_lets_other_tasks_run_between_its_chunks() {
     let (memory, machine) = (memory(), machine());
     let found = machine.store().find(&range(false)).expect("the range is readable");
     let large = large_body(&memory, Parts::range(HEADER, found).await).await;
@@ -157,7 +157,7 @@ async fn body_yields_between_chunks() {
 }
 
 #[tokio::test]
-async fn memory_is_released_with_each_sent_chunk() {
+async fn large_response_releases_memory_as_each_chunk_is_sent() {
     let memory = memory();
     let room = || memory.available_bytes();
     let all = room();
@@ -201,7 +201,7 @@ async fn cancelled_response_ends_with_a_status_and_frees_its_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_client_is_not_treated_as_stalled_during_a_large_value() {
+async fn response_is_not_cancelled_while_a_slow_client_reads_a_large_value() {
     let found = machine().store().find(&range(false)).expect("the range is readable");
     let parts = Parts::range(HEADER, found).await;
     let mut left_bytes = 5 + parts.len as usize;
@@ -226,7 +226,7 @@ async fn slow_client_is_not_treated_as_stalled_during_a_large_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_waiting_for_a_message_is_not_stalled() {
+async fn response_stream_does_not_count_as_stalled_while_it_has_nothing_to_send() {
     let mut state = State::default();
     state.begin(Parts::default(), None).expect("it is not too long");
     let to = Recipient { memory: &memory(), traffic: &Traffic::default() };
