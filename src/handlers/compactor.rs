@@ -36,7 +36,8 @@ enum Schedule {
     Revisions { kept: i64, compacted: i64 },
 }
 
-/// The revisions of the last period, recorded at regular intervals.
+/// The schedule of periodic compaction. It samples the store's revision at regular intervals, and
+/// keeps the samples of one retention period.
 #[derive(Debug)]
 struct Periodic {
     period: Duration,
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn periodic_mode_keeps_one_period_of_history() {
+    fn periodic_compaction_keeps_the_history_of_the_retention_period() {
         let compactions = compactions(Retention::Period(Duration::from_hours(2)), 400);
         let expected = [(120, 1), (180, 55), (240, 115), (300, 175), (360, 235)];
         assert_eq!(compactions, expected);
@@ -186,13 +187,13 @@ mod tests {
     }
 
     #[test]
-    fn revision_mode_keeps_the_configured_revisions() {
+    fn compaction_in_revision_mode_keeps_the_configured_number_of_revisions() {
         let compactions = compactions(Retention::Revisions(10), 25);
         assert_eq!(compactions, [(10, 1), (15, 6), (20, 11), (25, 16)]);
     }
 
     #[test]
-    fn idle_store_is_compacted_once() {
+    fn automatic_compaction_is_not_repeated_while_the_revision_is_unchanged() {
         let mut schedule = Schedule::new(Retention::Period(Duration::from_hours(1)));
         let mut now = Duration::ZERO;
         let mut compactions = Vec::new();
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_compaction_stays_due_until_it_succeeds() {
+    fn failed_automatic_compaction_is_retried_until_it_succeeds() {
         let mut schedule = Schedule::new(Retention::Period(Duration::from_hours(1)));
         let mut now = Duration::ZERO;
         let mut first_due = None;

@@ -62,8 +62,9 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Builds the transaction that deletes the key of a cancelled call. The key is kept if another
-    /// call has written it since, or if this call was a retry and the key now owns the lock.
+    /// Builds the transaction that deletes the key of a cancelled lock or election call. It keeps
+    /// the key in two cases: another call has written the key since; or the cancelled call was a
+    /// retry, and the key is now first in the wait queue.
     fn withdrawal(&self) -> TxnRequest {
         let Self { place: Place { prefix, key, created }, written } = self;
         let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
@@ -83,12 +84,13 @@ impl Claim {
     }
 }
 
-/// The result of [`Server::take_place`].
+/// The result of joining the wait queue of a lock or an election ([`Server::take_place`]).
 pub(super) struct Taken {
     pub(super) place: Place,
     /// The store's revision when the client's key in the wait queue was created or found.
     pub(super) revision: i64,
-    /// The guard to hold while the client waits. None if the client is already the owner.
+    /// A guard that queues the client's key for deletion if the call is cancelled. None if the
+    /// client already holds the lock or leads the election.
     pub(super) waiting: Option<Waiting>,
 }
 
@@ -116,7 +118,7 @@ pub(super) fn place_key(prefix: &[u8], lease: i64) -> Bytes {
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// Reads the key under `prefix` that was created first.
+/// Builds the request that reads the oldest key under `prefix`, by creation revision.
 pub(super) fn first_created(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -177,7 +179,8 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// Disarms the guard. Call this when the client has become the owner, or the key is gone.
+    /// Disarms the guard, so that dropping it does not delete the client's key. Call this when the
+    /// client has won the lock or election, or when the key is gone.
     pub(super) fn keep(mut self) {
         self.claim = None;
     }
@@ -232,7 +235,8 @@ impl Server {
         Waiting { claim: Some(claim), abandoned: self.abandoned.clone() }
     }
 
-    /// Deletes the key of `place`, unless another client has created it again.
+    /// Leaves the wait queue of a lock or an election by deleting the client's key. The key is kept
+    /// if another client has created it again.
     pub(super) async fn leave_place(
         &self,
         caller: &Caller,
@@ -247,7 +251,8 @@ impl Server {
         self.txn(caller, txn, Consistency::Linearizable).await
     }
 
-    /// The client's lease or, if `lease` is 0, a new one that is not kept alive.
+    /// Returns the lease for a lock or an election. This is normally `lease`. If `lease` is 0,
+    /// grants a new lease, which nobody keeps alive.
     pub(super) async fn session(&self, caller: &Caller, lease: i64) -> Result<i64, Error> {
         if lease != 0 {
             return Ok(lease);
@@ -305,9 +310,9 @@ impl Server {
         }
     }
 
-    /// Whether the key of `place` is known to have been first in the wait queue since its creation.
-    /// If so, a retried call need not rewrite the key, because cancelled calls never delete it.
-    /// Skipping the write keeps the store's revision the same as in etcd.
+    /// Whether the client's key is known to have been first in the wait queue ever since it was
+    /// created. Cancelled calls never delete such a key, so a retry need not protect it by writing
+    /// it again. Skipping that write keeps the store's revision the same as in etcd.
     async fn never_waited(&self, caller: &Caller, place: &Place) -> bool {
         let at_creation = RangeRequest { revision: place.created, ..first_created(&place.prefix) };
         let first = self.read_key(caller, at_creation).await;
@@ -410,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiter_key_contains_its_lease_as_in_etcd() {
+    fn key_of_a_lock_waiter_contains_its_lease_id_as_in_etcd() {
         let prefix = prefix(b"n");
         assert_eq!(place_key(&prefix, 0x4d), "n/4d");
         assert_eq!(place_key(&prefix, -5), "n/-5");

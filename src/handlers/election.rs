@@ -33,7 +33,7 @@ pub struct LeaderKey {
 /// The result of a won election.
 #[derive(Debug)]
 pub struct Won {
-    /// The revision of the store when the client joined the queue.
+    /// The store's revision when the client joined the election's queue of candidates.
     pub revision: i64,
     /// The key with which the client proves that it leads.
     pub leader: LeaderKey,
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cancelled_value_update_keeps_leadership() {
+    async fn election_leader_keeps_its_key_when_its_repeated_campaign_is_cancelled() {
         let mut member = Member::new();
         let (server, caller) = (member.server.clone(), Caller::default());
         let campaign = |value: &'static str| server.campaign(&caller, "e".into(), 1, value.into());
@@ -324,9 +324,10 @@ mod tests {
         }
     }
 
-    /// Lets lease 2 campaign twice while lease 1 leads, then cancels the calls whose indexes are in
-    /// `cancelled`. If `resigns_first`, lease 1 resigns before the cancelled calls are cleaned up.
-    /// Returns whether the key of lease 2 still exists.
+    /// Returns whether a waiting candidate's key survives cancelled campaigns. Lease 1 is the
+    /// leader, and lease 2 is the candidate, which campaigns twice. `cancelled` holds the indexes
+    /// of the campaigns to cancel. If `resigns_first` is set, the leader resigns before they are
+    /// cleaned up.
     async fn key_survives(cancelled: &[usize], resigns_first: bool) -> bool {
         let mut member = Member::new();
         let (server, caller) = (member.server.clone(), Caller::default());
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn proclaim_without_a_lease_keeps_the_existing_lease() {
+    async fn election_proclaim_keeps_the_current_lease_when_the_request_names_none() {
         let mut member = Member::new();
         let (server, caller) = (member.server.clone(), Caller::default());
         let campaign = server.campaign(&caller, "e".into(), 1, "one".into());

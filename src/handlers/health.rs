@@ -113,7 +113,7 @@ mod tests {
     use crate::raft::Term;
 
     #[test]
-    fn subscribers_wake_only_for_the_changes_they_subscribed_to() {
+    fn health_monitor_wakes_a_subscriber_only_for_the_changes_it_subscribed_to() {
         let (handle, ends) = Handle::for_tests(Arc::default(), vec![]);
         let monitor = HealthMonitor::new(handle.without_store());
         let (mut changes, stopping) = (monitor.changes(), monitor.stopping());

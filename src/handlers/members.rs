@@ -43,8 +43,8 @@ pub struct Membership<S = SharedStore> {
     token_hash: Option<u64>,
 }
 
-/// The metadata that is still readable in a lost data directory. Both fields are empty if the
-/// directory had no data.
+/// The metadata that a rejoining member could still read from its unusable data directory. Both
+/// fields are empty if the directory had no data.
 #[derive(Clone, Debug, Default)]
 pub struct LostDirectory {
     /// The id of the cluster that the data belonged to.
@@ -80,8 +80,8 @@ pub enum NotRegistered {
     IdSpent(NodeId),
     /// The node has data of another cluster, and this may be the only copy.
     OtherCluster,
-    /// These members have lost their data since the node last saw them, unnoticed by the cluster.
-    /// The node may therefore have the only copy of the data.
+    /// The listed members have lost their data since the rejoining node last saw them, and the
+    /// cluster has not noticed. The rejoining node might therefore hold the only copy.
     MembersEmptied(Vec<NodeId>),
     /// The cluster already has the maximum number of replicas.
     TooManyReplicas,
@@ -116,7 +116,8 @@ impl<S> Membership<S> {
         self.token_hash
     }
 
-    /// Drops access to the store, so that the consensus thread can use the result.
+    /// Returns these membership operations without access to the store, for use on the consensus
+    /// thread.
     pub(crate) fn without_store(self) -> Membership<NoStore> {
         let Self { handle, known_directory, token_hash } = self;
         Membership { handle: handle.without_store(), known_directory, token_hash }
@@ -413,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unstarted_members_are_distinguished_from_unreachable_ones() {
+    fn membership_check_detects_a_change_that_leaves_too_few_started_voters() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let config = |voters: &[u64]| Configuration::of_voters(voters.iter().copied().map(id));
         let table: [(&[u64], Change, &[u64], bool); 6] = [
@@ -433,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn data_loss_is_reported_only_for_members_that_have_not_rejoined() {
+    fn member_whose_data_directory_changed_without_a_rejoin_counts_as_emptied() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let removed = [id(5)].into();
         let config = Configuration { removed, ..Configuration::of_voters([1, 2, 3, 4].map(id)) };

@@ -155,7 +155,7 @@ struct Polled {
     called: bool,
 }
 
-/// The failed calls since the last report.
+/// The failed attempts to fetch a member's report since the last success.
 #[derive(Debug)]
 struct FailedCalls {
     since: Instant,
@@ -261,7 +261,8 @@ impl Overview {
         })
     }
 
-    /// Whether `member` can clear an alarm that it has raised.
+    /// Whether `member` is able to clear its own alarm. It is `Absent` if it is unreachable, lacks
+    /// data, has halted or hangs.
     pub(super) fn raiser(&self, member: NodeId) -> Raiser {
         let is_lost = self.contacts().iter().any(|peer| peer.id == member && !peer.reached);
         let report = self.polled().get(&member).and_then(|known| known.report.clone());
@@ -353,7 +354,7 @@ impl Overview {
         members
     }
 
-    /// Returns the other members that have no call in flight, and marks them as called.
+    /// Returns the peers that have no report request in flight, and marks each as being polled.
     fn to_call(&self) -> Vec<Member> {
         let local = self.0.handle.status().node_id;
         let mut members = self.members();
@@ -507,7 +508,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn overview_records_member_reports_even_without_subscribers() {
+    async fn cluster_overview_collects_member_reports_even_without_subscribers() {
         let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
         let others = Others { local: local.clone(), second_lives: Arc::clone(&second_lives) };
         let overview = Overview::new(local, Arc::new(others));
@@ -523,7 +524,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reports_are_fetched_after_an_election() {
+    async fn cluster_overview_polls_the_members_soon_after_an_election() {
         let local = handle();
         let others = Others { local: local.clone(), second_lives: Arc::default() };
         let overview = Overview::new(local.clone(), Arc::new(others));
@@ -536,7 +537,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn overview_remembers_past_events_and_the_outage_after_a_peer_restarts() {
+    async fn cluster_overview_keeps_the_earlier_events_of_a_peer_that_restarts() {
         let report = |times: &[u64]| {
             let event = |&at_ms| TimelineEvent { at_ms, term: Term(1), text: String::new() };
             MemberReport { events: times.iter().map(event).collect(), ..handle().report() }
@@ -555,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_is_measured_in_time_and_not_in_entries() {
+    fn member_counts_as_lagging_when_a_committed_entry_stays_unapplied_for_seconds() {
         let (mut lag, start) = (Lag::default(), Instant::now());
         for (second, applied, committed, is_long) in [
             (0, 0, 90_000, false),
@@ -571,7 +572,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dead_member_is_shown_as_silent_within_a_second() {
+    async fn cluster_overview_shows_a_dead_member_as_unresponsive_within_a_second() {
         /// Repeat the test this often, because simultaneous timers fire in random order.
         const DEATHS: usize = 16;
         let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));

@@ -1,4 +1,4 @@
-//! State that the requests of one connection share, for as long as one of them holds it.
+//! Per-connection state that requests share. It is freed when the last request releases it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connection_state_is_kept_only_while_it_is_in_use() {
+    fn per_connection_table_drops_entries_that_are_no_longer_referenced() {
         let states = PerConnection::new();
         let held = states.get_or(Some(ConnectionId(0)), || 7);
         for id in 1..100 {

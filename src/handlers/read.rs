@@ -214,7 +214,8 @@ impl Reader<'_> {
         {
             let estimate = self.measured(estimate).await?;
             if estimate.held_bytes() > SMALL_BYTES {
-                // Add the size of a request, because a transaction may read its own writes.
+                // Also reserve the size of a request, because a transaction's response may contain
+                // the values that the same transaction writes.
                 bytes += estimate.peak_bytes() + written_bytes;
             }
         }
@@ -425,7 +426,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn memory_for_returned_values_is_reserved_before_the_write() {
+    async fn write_reserves_memory_for_its_response_before_it_is_proposed() {
         let node = Node::new();
         node.fill(2, 40_000);
         let put = |prev_kv| PutRequest { key: "0000".into(), prev_kv, ..PutRequest::default() };
@@ -456,7 +457,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn role_list_reserves_memory_only_when_large() {
+    async fn role_list_response_reserves_memory_only_when_it_is_large() {
         let (node, list) = (Node::new(), Command::Auth(AuthRequest::RoleList));
         for (name_bytes, is_reserved) in [(10, false), (100_000, true)] {
             node.apply(Command::Auth(AuthRequest::RoleAdd { name: "r".repeat(name_bytes) }));
@@ -480,7 +481,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn memory_reservation_grows_when_a_response_exceeds_its_estimate() {
-        // With 100 keys the answer is `Ready`, and with 600 it is `Pending`.
+        // Cover both forms of a write's result: deleting 100 keys yields `Answer::Ready`, and
+        // deleting 600 yields `Answer::Pending`.
         for keys in [100, 600] {
             let node = Node::new();
             node.fill(keys, 1024);

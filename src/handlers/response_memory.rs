@@ -46,9 +46,10 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// shorter than [`RESERVE_TIMEOUT`], so the memory is freed before waiting responses time out.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a stalled response may keep its memory and block compaction while its client still
-/// reads from the connection. The limit is long, because the client may be reading buffered parts
-/// of this response. A limit is needed, because the client may be reading only other responses.
+/// The timeout for a stalled response whose client is still reading from the connection. Until it
+/// expires, the response keeps its memory and blocks compaction. The timeout is long, because the
+/// client might be reading buffered parts of this response. It is finite, because the client might
+/// be reading only other responses.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The interval between checks for stalled responses.
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_responses_block_each_other_but_not_medium_ones() {
+    async fn medium_response_gets_memory_when_large_responses_have_used_up_their_budget() {
         let memory = memory();
         let most = memory.bytes_max();
         let first = memory.reserve(Some(client(1)), most).await.expect("enough memory");
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reservation_that_times_out_fails_and_is_counted() {
+    async fn timeout_while_waiting_for_response_memory_is_counted_as_a_refusal() {
         let memory = memory();
         let _first = memory.reserve(Some(client(1)), memory.bytes_max()).await;
         let second = memory.reserve(Some(client(2)), memory.bytes_max()).await;
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn shrinking_a_reservation_frees_memory_for_others() {
+    async fn shrinking_a_memory_reservation_frees_memory_for_other_responses() {
         let memory = memory();
         let most = memory.bytes_max();
         let mut first = memory.reserve(Some(client(1)), most).await.expect("enough memory");
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn split_reservation_is_released_independently() {
+    async fn each_part_of_a_split_memory_reservation_is_released_when_dropped() {
         let memory = memory();
         let (all, whole) = (memory.available_bytes(), memory.bytes_max());
         let mut reservation = memory.reserve(Some(client(1)), whole).await.expect("enough memory");

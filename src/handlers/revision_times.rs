@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_maps_to_the_last_revision_sampled_by_then() {
+    fn lookup_by_time_returns_the_last_revision_recorded_up_to_that_time() {
         let times = RevisionTimes::default();
         for (at_ms, revision) in [(1000, 5), (2000, 5), (3000, 9)] {
             times.note(at_ms, revision);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn month_of_samples_stays_bounded_and_accurate_to_one_percent() {
+    fn lookup_of_a_revision_by_time_is_accurate_to_one_percent_over_a_month() {
         const END_S: i64 = 30 * 86_400;
         let times = RevisionTimes::default();
         (0..=END_S).for_each(|second| times.note(second.cast_unsigned() * 1000, second));

@@ -83,7 +83,8 @@ impl Server {
         self.administer(caller, AuthRequest::UserChangePassword { name, password_hash }).await
     }
 
-    /// The hash of a password. Since hashing is expensive, `caller` must be an administrator.
+    /// Returns the bcrypt hash of a password. Hashing is expensive, so only an administrator may
+    /// trigger it.
     async fn hashed(&self, caller: &Caller, password: Password) -> Result<Bytes, Error> {
         match password {
             Password::Plain(password) => {

@@ -38,6 +38,6 @@ pub(super) struct UnverifiedSignature {
     pub(super) signed: Vec<u8>,
     pub(super) signature: Signature,
     pub(super) credential: u64,
-    /// When the token expires if no use has renewed it.
+    /// The token's original expiry time. Using the token can extend its life beyond this time.
     pub(super) until_ms: u64,
 }

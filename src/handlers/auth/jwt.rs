@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_names_its_user_and_the_auth_revision() {
+    fn jwt_contains_the_user_name_and_the_auth_revision() {
         let rng = SystemRandom::new();
         let ec = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &rng);
         let ec = pem("PRIVATE KEY", ec.expect("random").as_ref());
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn public_key_alone_verifies_but_does_not_sign() {
+    fn member_with_only_a_public_key_verifies_jwts_but_cannot_issue_them() {
         let (private, public) = ed25519();
         let signs = Jwt::new(&options("EdDSA", Some(&private), None)).expect("a key");
         let checks = Jwt::new(&options("EdDSA", None, Some(&public))).expect("a key");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn mismatched_keys_are_refused_at_startup() {
+    fn mismatched_public_and_private_jwt_keys_are_refused_at_startup() {
         let (private, _) = ed25519();
         let (_, other) = ed25519();
         let fault = |options| Jwt::new(&options).err();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn token_needs_the_configured_algorithm_and_a_valid_expiry() {
+    fn jwt_with_a_wrong_algorithm_or_an_invalid_expiry_is_rejected() {
         let jwt = Jwt::new(&options("HS256", Some(b"a secret"), None)).expect("a key");
         let header = r#"{"alg":"HS256","typ":"JWT"}"#;
         let later =

@@ -84,7 +84,8 @@ impl Keys {
 enum Form {
     /// DER, as TLS uses it.
     Tls,
-    /// The JWT form: the signature's two numbers, each of fixed length, concatenated.
+    /// The signature encoding that JWTs use: the two ECDSA numbers concatenated, each of fixed
+    /// length.
     Token,
 }
 

@@ -169,9 +169,9 @@ impl Server {
         };
         let before = self.handle.auth().revision();
         let revision = match self.principal(caller, check).await? {
-            // Give the permit the newer of two auth revisions: the store's and the identity's. Some
-            // calls accept an identity with an old revision, and a permit with that revision would
-            // be stale at once.
+            // Record the newer of two auth revisions in the read permit: the store's, and the one
+            // in the caller's identity. Some calls accept a token from an old auth revision.
+            // Recording that old revision would make the check after the read fail.
             Principal::Client(identity) if identity.revision > 0 => {
                 Some(identity.revision).max(before)
             }
@@ -308,8 +308,8 @@ impl Server {
             verified = Some(Claims { unverified: None, ..claims });
         }
         checked?;
-        // Cache the claims only after a successful check. After a rejection this member catches up,
-        // and must verify the token again.
+        // Cache the token's claims only if the permission check passed. After a failed check, this
+        // member catches up with the log and retries, and the retry must verify the token again.
         if let Some(claims) = verified {
             // `set` fails only if another task of the same call has already cached the claims.
             let _ = caller.verified.set(claims);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn internal_command_is_attributed_to_the_member_even_while_auth_is_off() {
+    async fn command_issued_by_a_member_is_marked_as_internal_even_while_auth_is_off() {
         let server = server();
         let command = || Command::Compact(CompactionRequest { revision: 1 });
         let envelope = server.attributed(&Caller::member(), command()).await.expect("permitted");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn certificate_user_owns_a_watch_created_while_authentication_is_off() {
+    async fn watch_records_the_user_of_the_client_certificate_even_while_auth_is_off() {
         let caller = Caller::new(None, Credentials::Certificate("ann".into()));
         let keys = KeySet::One(Arc::from(*b"a"));
         let owner = server().watch_owner(&caller, &keys).await.expect("permitted");

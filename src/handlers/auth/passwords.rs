@@ -23,7 +23,7 @@ pub type PasswordWork = Box<dyn FnOnce() + Send>;
 /// Hashes and verifies passwords.
 #[derive(Clone)]
 pub struct Passwords {
-    /// The channel that wakes a hashing thread. It holds one wake-up call for each job in `work`.
+    /// The channel that wakes a password hashing thread. It holds one message per queued job.
     calls: SyncSender<PasswordWork>,
     work: Arc<Mutex<Turns<PasswordWork>>>,
     cost: u32,
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn dummy_hash_for_unknown_users_has_the_configured_cost() {
+    fn dummy_password_hash_for_unknown_users_has_the_configured_bcrypt_cost() {
         let hash = dummy_hash(COST);
         let parts: bcrypt::HashParts = hash.parse().expect("a hash");
         assert_eq!(parts.get_cost(), COST);

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_are_bounded_and_expired_ones_are_evicted() {
+    fn full_token_renewal_table_accepts_a_new_token_only_after_one_expires() {
         let mut renewals = Renewals::default();
         let mut renew = |number, now_ms| renewals.renew(token(number), TTL_MS, now_ms, TTL_MS);
         for number in 0..=TOKENS_MAX {

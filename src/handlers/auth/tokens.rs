@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_survive_a_restart_and_expired_tokens_stay_expired() {
+    fn token_expiry_times_are_preserved_across_a_restart() {
         let [before, after] = [TTL; 2].map(Tokens::signed);
         let issue = |user| before.issue(&subject(user, b"secret"), at(0)).expect("signed");
         let (used, idle) = (issue("ann"), issue("bob"));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_password_or_secret_invalidates_tokens() {
+    fn token_becomes_invalid_when_the_password_or_the_signing_secret_changes() {
         let tokens = Tokens::signed(TTL);
         let token = tokens.issue(&subject("ann", b"secret"), at(0)).expect("signed");
         assert!(!is_valid(&tokens, &token, b"secret", 8, 1), "another password");

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_drops_the_newest_job_of_the_busiest_client() {
+    fn full_password_hashing_queue_drops_the_newest_job_of_the_busiest_client() {
         let mut turns = turns(&[(1, "a1"), (1, "a2"), (1, "a3"), (2, "b1")]);
         turns.evict_last();
         turns.add(Some(address(3)), "c1");

@@ -27,7 +27,7 @@ use super::super::Error;
 /// The longest time that a request waits for others to share its batch.
 const GATHER_TIME: Duration = Duration::from_millis(10);
 
-/// A batch of this size is sent at once.
+/// A batch of this many lease requests is sent at once, without waiting for more.
 const GATHERED_ENOUGH: usize = 128;
 
 /// The maximum number of requests in one batch.
@@ -126,7 +126,8 @@ impl LeaseBatcher {
     }
 }
 
-/// Passes the requests to `send` in batches, until the queue is closed.
+/// Collects the queued lease requests into batches, and calls `send` with each batch. Returns when
+/// the queue is closed.
 async fn gather<T, F: Future<Output = ()>>(
     mut queued: mpsc::Receiver<T>,
     send: impl Fn(Vec<T>) -> F,
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sequential_requests_skip_the_batch_delay() {
+    async fn sequential_lease_requests_are_sent_without_a_batching_delay() {
         for clients in [1, 20] {
             let ((queue, _), began) = (start(), Instant::now());
             let client = async |_| {

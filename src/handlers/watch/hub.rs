@@ -199,7 +199,7 @@ impl Hub {
         state.synced.end_denied(self.handle(), delivered);
         state.stopped = state.is_stopping;
         if ends_all.is_none() && !leaderless {
-            // Skip the scan of all streams, since none has to end and there may be very many.
+            // No watch stream has to end, so skip the scan of the streams. There may be very many.
             return;
         }
         state.synced.streams.retain(|_, stream| match end(stream) {

@@ -63,9 +63,9 @@ pub(super) struct Held {
 }
 
 impl WatchMemory {
-    /// Creates the budgets. Watches get `watches_bytes` that any connection may use, plus a third
-    /// of that as a reserve that is shared equally. Queued events get up to a sixth of
-    /// `watches_bytes`, plus their own reserve.
+    /// Creates the two memory budgets. Each has a common pool, and a reserve that connections share
+    /// equally. For watches, the pool is `watches_bytes`, and the reserve a third of that. For
+    /// queued events, the pool is at most a sixth of `watches_bytes`.
     pub(super) fn new(watches_bytes: usize) -> Self {
         let waiting_bytes = (watches_bytes / 6).min(WAITING_COMMON_BYTES);
         Self(Arc::new(Shared {
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn smaller_budget_admits_fewer_watches() {
+    fn smaller_watch_memory_budget_admits_fewer_watches() {
         let memory = WatchMemory::new(64 << 20);
         let (share, long) = (memory.share(None), keys(1 << 20));
         let all: Vec<Held> = std::iter::from_fn(|| share.hold(&long)).take(1000).collect();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn greedy_connection_leaves_room_for_others() {
+    fn one_connection_cannot_use_up_the_watch_memory_of_other_connections() {
         let memory = memory();
         let greedy = memory.share(Some(ConnectionId(1)));
         let long = keys(1 << 20);

@@ -134,8 +134,8 @@ impl Kinds {
 }
 
 impl Server {
-    /// Creates a watch in `stream`, if `caller` may read its keys. The outcome is queued as a
-    /// response of `stream`.
+    /// Creates a watch in `stream`, if `caller` may read the watched keys. The outcome is queued as
+    /// a response of `stream`.
     pub async fn create_watch(
         &self,
         caller: &Caller,
@@ -190,7 +190,7 @@ pub enum WatchResponse {
         id: i64,
         /// The revision up to which the watch has received all events.
         revision: i64,
-        /// The oldest readable revision if the watch ends because its history was compacted.
+        /// If a compaction ended the watch, this is the oldest revision that can still be read.
         compact_revision: i64,
     },
     /// Events of a watch.

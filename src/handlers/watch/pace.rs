@@ -30,9 +30,10 @@ const PAUSE_EVENT_BYTES: usize = 512;
 pub(super) struct Pace {
     /// The store's revision at the watch's last history read. 0 before the first read.
     revision: i64,
-    /// How many more history reads must pass without a client write before throttling ends.
+    /// The watch stays throttled for this many more history reads. A client write restarts the
+    /// countdown.
     busy_steps: u8,
-    /// How many times the size of the watch's next history read is halved.
+    /// The throttling level. Each level halves the size of the watch's next history read.
     halvings: u8,
 }
 
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watch_catches_up_in_smaller_steps_only_while_clients_write() {
+    fn lagging_watch_reads_history_in_smaller_steps_while_clients_write() {
         let mut pace = Pace::default();
         let mut steps = Vec::new();
         // The first step cannot detect writes, because it has no earlier revision to compare with.
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn catch_up_step_reads_at_least_twice_as_many_revisions_as_are_written() {
+    fn throttled_watch_reads_history_at_least_twice_as_fast_as_clients_write() {
         const FULL: usize = 1024;
         for written in 1..=512 {
             let (mut pace, mut revision) = (Pace::default(), 1_000_000);
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_reads_faster_than_clients_write() {
+    fn throttled_watch_catches_up_despite_continuous_writes() {
         let mut pace = Pace::default();
         let (mut next, mut revision) = (1, 1_000_000);
         for _ in 0..10_000 {

@@ -34,7 +34,7 @@ impl Parts {
         self.has_begun
     }
 
-    /// Whether the last part was returned.
+    /// Whether the last part of the revision's events has been returned.
     pub(super) fn are_complete(&self) -> bool {
         self.has_ended
     }

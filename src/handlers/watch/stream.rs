@@ -62,7 +62,7 @@ pub struct WatchStream {
     history_next: bool,
 }
 
-/// The state of a watch that is behind.
+/// The state of a watch that is catching up from history.
 #[derive(Default)]
 struct Behind {
     /// Reads the watch's next revision in parts. Set only if that revision has too many events for
@@ -152,8 +152,8 @@ impl WatchStream {
         self.respond(WatchResponse::Denied { id: None, revision, why });
     }
 
-    /// Creates a watch, and queues the outcome as a response. The memory of all watches of a stream
-    /// counts against the `client` connection that was given for the first watch.
+    /// Creates a watch, and queues the outcome as a response. `client` is the connection whose
+    /// memory budget pays for the stream's watches. Only its value for the first watch is used.
     pub(super) fn create_for(
         &mut self,
         client: Option<ConnectionId>,
@@ -502,7 +502,7 @@ impl WatchStream {
         WatchResponse::Denied { id: Some(id), revision: self.end(id), why }
     }
 
-    /// Ends a watch on the member's initiative. Returns the revision for its last response.
+    /// Ends a watch that the client has not cancelled. Returns the revision for its last response.
     fn end(&mut self, id: i64) -> i64 {
         let watcher = self.forget(id).expect("callers have just looked the watch up");
         let revision = self.last_revision(&watcher);

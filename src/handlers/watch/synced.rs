@@ -168,7 +168,7 @@ impl Synced {
         self.prev_kv += usize::from(watcher.prev_kv);
     }
 
-    /// The revision up to which the changes were read.
+    /// The revision up to which the store's changes have been read for delivery to watches.
     pub(super) fn revision(&self) -> i64 {
         self.changes.as_ref().map_or(0, ChangeReader::revision)
     }

@@ -14,7 +14,7 @@ async fn header(stream: &mut WatchStream) -> i64 {
 }
 
 #[tokio::test]
-async fn client_misses_no_event_when_it_resumes_from_the_header_revision() {
+async fn watch_resumed_from_a_response_header_revision_misses_no_event() {
     let member = member();
     let mut written = Vec::new();
     for _ in 0..5 {
@@ -37,7 +37,7 @@ async fn client_misses_no_event_when_it_resumes_from_the_header_revision() {
 }
 
 #[tokio::test]
-async fn created_response_carries_the_store_revision() {
+async fn response_to_a_watch_creation_carries_the_current_store_revision() {
     let member = member();
     let first = member.put("a", "");
     let current = member.put("other", "");
@@ -63,7 +63,7 @@ async fn header_of_a_refused_watch_has_the_start_revision_minus_one() {
 }
 
 #[tokio::test]
-async fn cancellation_names_the_last_delivered_revision() {
+async fn watch_cancellation_response_carries_the_last_delivered_revision() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("a", "", 0));
@@ -77,7 +77,7 @@ async fn cancellation_names_the_last_delivered_revision() {
 }
 
 #[tokio::test]
-async fn cancelled_watch_first_receives_the_rest_of_a_partly_sent_revision() {
+async fn watch_cancellation_waits_until_a_partly_sent_revision_is_complete() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();

@@ -44,7 +44,7 @@ async fn closing_a_stream_frees_its_unsynced_watches() {
 }
 
 #[tokio::test]
-async fn reused_watch_id_gets_no_history_of_its_predecessor() {
+async fn watch_that_reuses_an_id_gets_no_events_of_the_cancelled_watch() {
     let member = member();
     member.put("a", "1");
     let mut stream = member.open();
@@ -60,7 +60,7 @@ async fn reused_watch_id_gets_no_history_of_its_predecessor() {
 }
 
 #[tokio::test]
-async fn watch_of_a_rarely_changed_key_catches_up_in_one_step() {
+async fn watch_of_a_rarely_changed_key_gets_its_whole_history_in_one_response() {
     let member = member();
     let first = member.put("quiet", "1");
     for _ in 0..5000 {

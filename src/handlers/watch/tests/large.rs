@@ -33,7 +33,7 @@ impl Member {
 }
 
 #[tokio::test]
-async fn large_revision_arrives_in_consecutive_parts() {
+async fn watch_receives_a_large_revision_in_consecutive_responses() {
     let member = member();
     member.put_keys();
     let mut stream = member.open();
@@ -109,7 +109,7 @@ async fn synced_watch_gets_all_of_a_large_revision_despite_compaction() {
 }
 
 #[tokio::test]
-async fn multipart_response_pins_history_for_a_limited_time() {
+async fn partly_sent_watch_response_stops_blocking_compaction_after_a_timeout() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();

@@ -155,7 +155,7 @@ async fn watch_gets_new_events_and_requested_history() {
 }
 
 #[tokio::test]
-async fn events_of_a_revision_arrive_together_and_filtered() {
+async fn watch_gets_all_matching_events_of_a_revision_in_one_response() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("k", "l", 0));
@@ -219,7 +219,7 @@ async fn watch_ids_and_ranges_are_validated_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn slow_client_loses_no_event_and_uses_bounded_memory() {
+async fn slow_watch_client_receives_every_event_with_bounded_server_memory() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("a", "", 0));
@@ -268,7 +268,7 @@ async fn watch_of_compacted_history_is_cancelled_with_the_compaction_revision() 
 }
 
 #[tokio::test]
-async fn compacted_watch_keeps_its_id_until_cancelled() {
+async fn id_of_a_watch_ended_by_compaction_stays_in_use_until_the_client_cancels_it() {
     let member = member();
     member.put("a", "1");
     let revision = member.put("a", "2");
@@ -303,7 +303,7 @@ async fn watch_does_not_retain_the_request_buffer() {
 }
 
 #[tokio::test]
-async fn watches_with_long_keys_are_refused_once_they_fill_their_memory() {
+async fn new_watch_is_refused_when_its_connection_has_used_up_its_watch_memory() {
     let member = member();
     let mut stream = member.open();
     let long = KeySet::new(vec![b'a'; 1 << 20].into(), Bytes::new()).expect("a valid key");
@@ -351,7 +351,7 @@ fn watcher_fits_in_a_128_byte_allocation() {
 }
 
 #[tokio::test]
-async fn first_watch_gets_writes_made_during_its_catch_up() {
+async fn first_watch_on_a_member_gets_the_writes_made_while_it_read_history() {
     let member = member();
     member.put("a", "1");
     member.put("a", "2");
@@ -363,7 +363,7 @@ async fn first_watch_gets_writes_made_during_its_catch_up() {
 }
 
 #[tokio::test]
-async fn unsynced_watch_pins_no_history() {
+async fn unsynced_watch_does_not_block_compaction() {
     let member = member();
     let by_member = |command| member.apply(Envelope { origin: Principal::Member, command });
     let compact = |revision| {
@@ -427,7 +427,7 @@ async fn compaction_does_not_make_a_synced_watch_miss_events() {
 }
 
 #[tokio::test]
-async fn progress_notification_is_sent_only_when_every_watch_has_its_events() {
+async fn progress_notification_is_sent_only_when_all_watches_of_a_stream_are_synced() {
     let member = member();
     let mut stream = member.open();
     stream.request_progress();
@@ -457,7 +457,7 @@ async fn progress_notification_is_sent_only_when_every_watch_has_its_events() {
 }
 
 #[tokio::test]
-async fn idle_watch_gets_periodic_progress_on_request() {
+async fn idle_watch_with_progress_notify_gets_periodic_progress_notifications() {
     let member = member();
     let server = member.server.clone().with_progress_interval(Duration::from_millis(20));
     let mut stream = server.watch(false).expect("the member is running");
@@ -476,7 +476,7 @@ async fn idle_watch_gets_periodic_progress_on_request() {
 }
 
 #[tokio::test]
-async fn watch_resumes_after_the_store_is_replaced() {
+async fn watch_continues_after_a_snapshot_replaces_the_store() {
     let member = member();
     member.put("a", "1");
     let mut stream = member.open();
@@ -509,7 +509,7 @@ async fn watch_resumes_after_the_store_is_replaced() {
 }
 
 #[tokio::test]
-async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
+async fn watch_streams_end_on_shutdown_or_when_a_required_leader_is_lost() {
     let member = member();
     let mut ordinary = member.open();
     let mut needs_leader = member.server.watch(true).expect("there is a leader");
@@ -529,7 +529,7 @@ async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
 }
 
 #[tokio::test]
-async fn streams_end_when_apply_halts() {
+async fn watch_streams_end_when_the_member_stops_applying_entries() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("a", "", 0));

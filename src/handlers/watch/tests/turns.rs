@@ -15,7 +15,7 @@ async fn watched(member: &Member, watches: usize) -> WatchStream {
 }
 
 #[tokio::test]
-async fn watches_of_one_key_stay_synced_when_they_outnumber_the_queue_slots() {
+async fn watches_of_one_key_do_not_overflow_their_streams_event_queue() {
     const WATCHES: usize = 1100;
     let member = member();
     let mut stream = watched(&member, WATCHES).await;
@@ -42,7 +42,7 @@ async fn event_delivery_yields_between_revisions_when_there_are_many_watches() {
 }
 
 #[tokio::test]
-async fn progress_request_does_not_wait_for_the_whole_backlog() {
+async fn watch_progress_request_is_answered_before_a_long_event_backlog_is_delivered() {
     let member = member();
     let mut stream = watched(&member, 1).await;
     let mut newest = 0;
