@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replace_discards_a_leftover_temporary_file_and_sets_the_mode() {
+    fn atomic_file_replacement_discards_a_leftover_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         fs::write(directory.path().join("secret.tmp"), "never finished").unwrap();
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_write_keeps_the_old_content() {
+    fn failed_atomic_file_replacement_keeps_the_old_content() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("note");
         fs::write(&path, "old").unwrap();

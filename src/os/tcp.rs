@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_counted_in_each_address_family() {
+    fn kernel_tcp_byte_counts_are_read_for_ipv4_and_ipv6() {
         let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
         let hosts = ["127.0.0.1", "::1", "::ffff:127.0.0.1"];
         for host in &hosts[..if has_ipv6 { 3 } else { 1 }] {

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn timer_expires_at_its_latest_deadline() {
+    async fn rescheduled_timer_fires_at_its_new_deadline() {
         for uses_kernel in [true, false] {
             let mut timer = DeadlineTimer::new(Instant::now() + Duration::from_hours(1));
             timer.kernel.take_if(|_| !uses_kernel);
