@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn write_to_a_full_output_returns_the_number_of_bytes_that_fit() {
+    fn log_write_to_a_full_disk_returns_the_number_of_bytes_written() {
         let mut out = LimitedWriter { room: 7, taken: Vec::new() };
         assert_eq!(write_until_error(&mut out, b"one\ntwo\n"), 7);
         assert_eq!(write_until_error(&mut out, b"three\n"), 0);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn restarted_node_reuses_the_audit_writer() {
+    fn node_restarted_in_the_same_process_reuses_the_audit_log_writer() {
         let begin = || {
             let (held, open) = mpsc::channel();
             let writer = BlockingWriter { open, out: mpsc::channel().0 };
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn blocked_writer_does_not_block_logging() {
+    fn logging_does_not_block_when_the_log_output_is_blocked() {
         let buffer: &'static Buffer = Box::leak(Box::default());
         let (open, opened) = mpsc::channel();
         let (out, written) = mpsc::channel();

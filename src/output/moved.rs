@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn log_filter_with_an_old_path_matches_moved_startup_and_task_modules() {
+    fn log_filter_still_matches_startup_and_task_modules_by_their_old_paths() {
         for (target, module) in [
             ("app", "start::import"),
             ("app", "output::exit"),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn most_specific_log_directive_wins_for_a_module_with_several_old_paths() {
+    fn log_level_set_for_a_moved_module_overrides_the_level_of_its_parent() {
         for target in ["app::scrub", "tasks::scrub", "app::tasks::scrub"] {
             let filter = format!("raft_node::app=debug,raft_node::{target}=warn");
             assert!(!logs_debug(&filter, "app::tasks::scrub"), "{target}");
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn every_current_path_in_the_table_is_an_existing_module() {
+    fn table_of_moved_modules_points_only_to_existing_modules() {
         for (_, new) in MOVED {
             let path = Path::new("src").join(new.replace("::", "/"));
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new}");
