@@ -70,7 +70,7 @@ mod tests {
     const PERIOD: Duration = Duration::from_secs(10);
 
     #[test]
-    fn repeated_lines_are_rate_limited_and_counted() {
+    fn repeated_log_lines_are_suppressed_and_counted() {
         let mut limit = LogLimit::new(2, PERIOD);
         let start = Instant::now();
         let admitted: Vec<_> = (0..5).map(|_| limit.admit("one", start)).collect();
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn varying_keys_cannot_grow_memory_or_evade_the_limit() {
+    fn log_rate_limiter_tracks_a_bounded_number_of_distinct_events() {
         let mut limit = LogLimit::new(1, PERIOD);
         let start = Instant::now();
         let admitted = (0..10_000).filter(|key| limit.admit(*key, start).is_some()).count();

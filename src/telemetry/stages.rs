@@ -199,7 +199,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn time_is_attributed_to_the_current_stage() {
+    fn elapsed_time_is_added_to_the_stage_that_the_request_is_in() {
         let start = Instant::now();
         let mut stages = Stages::begin(start);
         stages.during(|| {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn stage_change_with_an_earlier_timestamp_adds_no_time() {
+    fn request_stage_that_ends_before_it_began_has_zero_duration() {
         let start = Instant::now();
         let stages = Stages::begin(start + 5 * MS).entering(Stage::Apply, start);
         let ended = stages.entering(Stage::Other, start + 6 * MS);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn stage_changes_have_no_effect_outside_a_request() {
+    fn recording_a_request_stage_outside_a_request_task_has_no_effect() {
         enter(Stage::Commit);
         received(1);
         let mut stages = Stages::begin(Instant::now());

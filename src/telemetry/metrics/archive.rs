@@ -16,7 +16,7 @@ pub struct ArchiveReport {
     /// The start of the newest gap-free period that can be restored. None before the first base
     /// snapshot.
     pub restorable_from_ms: Option<u64>,
-    /// The archive has every write before this time.
+    /// The archive contains every write that was made before this time.
     pub restorable_to_ms: Option<u64>,
     /// How long writes have been waiting to be archived. A follower may overstate this, since it
     /// learns of an upload up to 12 upload intervals late.
@@ -32,7 +32,7 @@ pub struct ArchiveReport {
     pub verified_ms: Option<u64>,
     /// Whether the last verification replayed the data, rather than only checking checksums.
     pub is_replayed: bool,
-    /// The time between two verifications.
+    /// The interval between two verifications of the archive.
     pub verify_interval_ms: u64,
 }
 

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn fine_histogram_buckets_sum_exactly_to_the_go_default_buckets() {
+    fn latency_histogram_converts_exactly_to_the_default_prometheus_buckets() {
         for bound_ms in GO_BOUNDS_MS {
             assert!(BOUNDS_US.contains(&(bound_ms * 1000)), "{bound_ms} ms");
         }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_approximate_the_exact_values() {
+    fn latency_histogram_quantiles_are_within_five_percent_of_the_exact_values() {
         let durations = of_us((1..=1000).map(|at| at * 100));
         for (share, exact_us) in [(0.01, 1000.0), (0.5, 50_000.0), (0.99, 99_000.0)] {
             let us = durations.quantile(share).as_secs_f64() * 1e6;
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_of_few_calls_are_within_their_bucket() {
+    fn latency_quantiles_of_a_single_call_lie_within_its_histogram_bucket() {
         assert_eq!(Durations::default().quantile(0.99), Duration::ZERO);
         let single_call = of_us([600]);
         for share in [0.0, 0.5, 1.0] {

@@ -46,7 +46,8 @@ fn boot_time_s(stat: &str) -> Option<u64> {
     stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-/// The soft limit of this name in `/proc/self/limits`. Unlimited maps to the maximum value.
+/// Reads the soft resource limit called `name` from the text of `/proc/self/limits`. Returns the
+/// maximum value for "unlimited".
 fn soft_limit(limits: &str, name: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
     match line.split_ascii_whitespace().next()? {
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_files_are_parsed_for_any_program_name() {
+    fn proc_stat_parser_accepts_any_characters_in_the_program_name() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 5 0 9000 4096000 250 1";
         let read = Stat {
             cpu_ticks: 200,

@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn call_is_counted_once_by_its_status() {
+    fn grpc_metrics_count_each_call_once_under_its_status_code() {
         let name = RpcName { service: "s.S", method: "M", kind: RpcKind::Unary };
         let rpcs = Arc::new(Rpcs::new([name]));
         let mut registry = Registry::default();

@@ -3,7 +3,8 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// The counts of `kv::OperationCounts`; they start at zero when a snapshot replaces the store.
+/// Metrics that mirror `kv::OperationCounts`. They restart at zero when a snapshot replaces the
+/// store.
 #[derive(Clone, Debug, Default)]
 pub struct StoreMetrics {
     /// Puts.

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_is_converted_to_text_format() {
+    fn openmetrics_metadata_lines_are_converted_to_the_prometheus_text_format() {
         let open_metrics = "# HELP calls Calls.\n# TYPE calls counter\n\
                             calls_total{code=\"# HELP\"} 1\n\
                             # HELP size_bytes Size.\n# TYPE size_bytes gauge\n\
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn accept_header_chooses_the_format() {
+    fn accept_header_selects_the_prometheus_or_openmetrics_format() {
         let prometheus_2 = "application/openmetrics-text;version=1.0.0,\
                             application/openmetrics-text;version=0.0.1;q=0.75,\
                             text/plain;version=0.0.4;q=0.5,*/*;q=0.1";

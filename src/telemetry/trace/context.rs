@@ -7,7 +7,7 @@ use http::HeaderMap;
 
 const TRACEPARENT: &str = "traceparent";
 
-/// The version that the specification forbids.
+/// The `traceparent` version number that the W3C specification declares invalid.
 const INVALID: u128 = 0xff;
 
 /// The flag that says that the caller records the trace.
@@ -17,7 +17,7 @@ const SAMPLED: u128 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) trace: NonZeroU128,
-    /// The caller's span, which is the parent of the call's.
+    /// The id of the caller's span. It becomes the parent of the span that this member records.
     pub(super) span: NonZeroU64,
     /// Whether the caller records the trace.
     pub(super) is_sampled: bool,
@@ -62,7 +62,7 @@ mod tests {
     const SPAN: &str = "b7ad6b7169203331";
 
     #[test]
-    fn traceparent_is_parsed() {
+    fn valid_traceparent_header_is_parsed_into_a_trace_context() {
         for (text, is_sampled) in [
             (format!("00-{TRACE}-{SPAN}-01"), true),
             (format!("00-{TRACE}-{SPAN}-00"), false),

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rejected_spans_count_as_lost() {
+    async fn spans_rejected_by_the_trace_collector_are_counted_as_lost() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("bound").to_string();
         let collector = Server::builder().add_service(TraceServiceServer::new(Rejecting));

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_drops_and_counts_traces() {
+    fn traces_are_counted_as_lost_when_the_export_queue_is_full() {
         let metrics = TraceMetrics::default();
         let (tracer, _jobs) = Tracer::new(MILLION, metrics.clone());
         let now = Instant::now();

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn write_has_spans_of_every_member() {
+    fn trace_of_a_write_has_spans_from_every_member_that_stored_its_entry() {
         let reporter = Reporter { service: "raft-node".to_owned(), member: "node2".to_owned() };
         let members = [member("node1", 7), member("node2", 7), member("node3", 8)];
         let request = export(&reporter, &[traced(Instant::now())], &members);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn stage_spans_cover_the_whole_call() {
+    fn trace_spans_of_the_request_stages_cover_the_whole_call() {
         let began = Instant::now().checked_sub(20 * MS).expect("the uptime exceeds 20 ms");
         let reporter = Reporter { service: String::new(), member: String::new() };
         let mut request = export(&reporter, &[traced(began)], &[]);
