@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delay_doubles_up_to_the_maximum_until_reset() {
+    fn backoff_delay_doubles_on_each_retry_up_to_its_maximum() {
         let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
         for _ in 0..2 {
             for step in [10, 20, 40, 80, 160, 320, 500, 500].map(Duration::from_millis) {

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn single_connection_may_use_the_whole_common_budget() {
+    fn lone_connection_may_reserve_all_of_the_common_memory_pool() {
         let budget = Arc::new(FairBudget::new(COMMON_BYTES, COMMON_BYTES / 2));
         let held = fill(&budget);
         assert_eq!((held.len(), budget.refused().get()), (1024, 1));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn greedy_connections_leave_room_for_a_new_one() {
+    fn new_connection_still_gets_memory_after_others_have_taken_all_they_can() {
         let budget = Arc::new(FairBudget::new(COMMON_BYTES, COMMON_BYTES / 2));
         let held: Vec<_> = (0..100).map(|_| fill(&budget)).collect();
         assert!(budget.used_bytes() < 4 * COMMON_BYTES, "{}", budget.used_bytes());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn reservation_keeps_its_size_if_growing_it_is_refused() {
+    fn memory_reservation_keeps_its_size_when_the_budget_refuses_an_increase() {
         let budget = Arc::new(FairBudget::new(10, 5));
         let mut held = Held::empty(&budget, &Arc::default());
         assert_eq!([8, 11].map(|bytes| held.resize(bytes)), [Ok(()), Err(Exhausted)]);

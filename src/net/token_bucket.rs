@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caller_waits_for_tokens_only_after_the_burst_is_used_up() {
+    fn token_bucket_imposes_a_wait_only_after_its_burst_capacity_is_used_up() {
         let start = Instant::now();
         let mut bucket = TokenBucket::new(Rate { burst: 10, per_s: 100 }, start);
         assert_eq!(bucket.take(10, start), Duration::ZERO);

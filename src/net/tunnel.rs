@@ -1,4 +1,4 @@
-//! A connection whose bytes travel in the messages of another protocol.
+//! A tunnel: a byte stream that is carried inside the messages of another protocol, such as gRPC.
 
 use std::io;
 

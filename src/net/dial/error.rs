@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_depends_on_the_type_of_the_cause_and_not_on_its_text() {
+    fn dial_failure_is_classified_by_error_type_rather_than_by_message_text() {
         let expected = "host".try_into().unwrap();
         let wrong_name = CertificateError::NotValidForNameContext { expected, presented: vec![] };
         for (cause, kind) in [

@@ -51,7 +51,7 @@ pub struct Names {
 }
 
 struct Name {
-    /// The latest lookup. Its result has not been copied to `known` yet.
+    /// The latest DNS lookup of this host. Its result has not been cached in the field `known` yet.
     lookup: Lookup,
     /// The last addresses that were found.
     known: Addresses,
@@ -122,7 +122,7 @@ impl Names {
                     connected = within(time_limit, connect(known)) => {
                         return connected.map_err(|error| {
                             let ConnectionFailure { kind, text } = ConnectionFailure::new(&error);
-        let text = format!("{why}; the cached address failed too: {text}");
+        let text = format!("{why}; dialling the cached address failed too: {text}");
         io::Error::other(ConnectionFailure { kind, text })
                         });
                     }
@@ -214,7 +214,7 @@ async fn within<T>(
     connecting: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     timeout(time_limit, connecting).await.unwrap_or_else(|_| {
-        let why = format!("no connection within {time_limit:?}");
+        let why = format!("could not connect within {time_limit:?}");
         Err(io::Error::new(io::ErrorKind::TimedOut, why))
     })
 }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_lookup_continues_across_dials() {
+    async fn repeated_dials_eventually_succeed_when_dns_is_slower_than_the_dial_timeout() {
         let names = names(&[(5_000, Some(1))]);
         let mut failed = 0;
         let reached = loop {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn concurrent_dials_share_a_lookup() {
+    async fn concurrent_dials_to_one_host_share_one_dns_lookup() {
         let names = names(&[(500, Some(1))]);
         let dial = || names.reach("peer", TIMEOUT, connect);
         let (first, second) = tokio::join!(dial(), dial());
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unpolled_dial_does_not_block_other_dials() {
+    async fn dial_finishes_even_if_the_dial_that_began_its_dns_lookup_is_no_longer_polled() {
         let names = names(&[(500, Some(1))]);
         let mut parked = Box::pin(names.reach("peer", TIMEOUT, connect));
         assert!(parked.as_mut().now_or_never().is_none());
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_host_that_moved_is_reached_as_soon_as_its_address_is_known() {
+    async fn dial_abandons_a_stale_cached_address_as_soon_as_dns_returns_the_new_one() {
         let moved = |found: Addresses| async move {
             if found == address(1) { pending().await } else { Ok::<_, io::Error>(found) }
         };
@@ -315,14 +315,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dial_uses_the_result_of_a_slow_lookup_awaited_beforehand() {
+    async fn dial_succeeds_despite_slow_dns_if_the_host_was_resolved_in_advance() {
         let names = names(&[(30_000, Some(1)), (30_000, Some(2))]);
         names.settle("peer").await;
         assert_eq!(names.reach("peer", TIMEOUT, connect).await.unwrap(), address(1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn least_recently_dialled_name_is_evicted() {
+    async fn full_dns_cache_evicts_the_least_recently_dialled_host() {
         let names = Names::new(|_| ready(Ok(address(1))));
         for number in 0..=NAMES_MAX {
             names.reach(&format!("peer{number}"), TIMEOUT, connect).await.unwrap();

@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unspecified_address_accepts_ipv4_and_ipv6() {
+    async fn listener_on_the_wildcard_address_accepts_both_ipv4_and_ipv6() {
         let has_ipv6 = StdListener::bind("[::1]:0").is_ok();
         let (bound, dialled): (&[&str], &[&str]) = if has_ipv6 {
             (&["0.0.0.0:0", "[::]:0"], &["127.0.0.1", "::1"])

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn huffman_code_is_decoded() {
+    fn authority_filter_decodes_huffman_coded_hpack_strings() {
         assert_eq!(decode_huffman(EXAMPLE).expect("text"), b"www.example.com");
         assert_eq!(decode_huffman(URL).expect("text"), b"https://www.example.com");
         assert_eq!(decode_huffman(HUFFMAN_NAME).expect("text"), NAME);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_authority_is_removed_in_every_encoding() {
+    fn filter_removes_an_invalid_authority_header_in_every_hpack_encoding() {
         let valid = [plain(b"[::1]:2379"), huffman(EXAMPLE)];
         let invalid = [plain(b"a:1,b:2"), plain(b""), plain(b"\xff"), huffman(URL)];
         for first in [0x00, 0x10, 0x40] {
@@ -271,7 +271,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn filtering_never_lengthens_a_header_block(block: Vec<u8>, removed: u128) {
+        fn authority_filter_never_lengthens_an_http2_header_block(block: Vec<u8>, removed: u128) {
             let filter = &mut AuthorityFilter { authorities: removed, removed };
             prop_assert!(filtered(filter, &block).len() <= block.len());
         }

@@ -150,14 +150,14 @@ impl ClientConnection {
         self.requests() <= self.requests_max as usize / 4 * 3
     }
 
-    /// Counts a request until the guard is dropped.
+    /// Counts a request as in progress until the returned guard is dropped.
     pub fn begin_request(&self) -> RequestGuard {
         self.requests.fetch_add(1, Ordering::Relaxed);
         RequestGuard(Arc::clone(&self.requests))
     }
 }
 
-/// Counts one request of a connection while it exists.
+/// A guard that counts one request as in progress on its connection, until the guard is dropped.
 #[derive(Debug)]
 pub struct RequestGuard(Arc<AtomicUsize>);
 
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_name_is_the_common_name() {
+    fn client_connection_reports_the_common_name_of_the_clients_certificate() {
         let plain = ClientConnection::default();
         assert_eq!(plain.certificate_name(), None);
         let silent = plain.clone().with_certificate(Some(PresentedCertificate::default()));

@@ -16,9 +16,9 @@ use crate::telemetry::log_detail::detail;
 const RESERVE: u64 = 150;
 /// How many of the reserved file descriptors (`RESERVE`) are for incoming peer connections.
 const PEERS: u64 = 64;
-/// If the file descriptor limit is at least this high, [`AMPLE_FACTOR`] times as many descriptors
-/// are withheld from clients. Large clusters need them: each member opens four connections to every
-/// other member, and with replicas there can be more than twenty members.
+/// From this file descriptor limit upwards, the reserve that clients cannot use is multiplied by
+/// [`AMPLE_FACTOR`]. Large clusters need the larger reserve: each member opens four connections to
+/// every other member, and with replicas there can be more than twenty members.
 const AMPLE_LIMIT: u64 = 4096;
 const AMPLE_FACTOR: u64 = 3;
 
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn client_port_gets_the_remaining_descriptors() {
+    fn client_connection_limit_is_the_file_descriptor_limit_minus_a_reserve() {
         assert_eq!(ConnectionLimits::of(4096), ConnectionLimits { clients: 3646, peers: 192 });
         assert_eq!(ConnectionLimits::of(1024), ConnectionLimits { clients: 874, peers: 64 });
         assert_eq!(ConnectionLimits::of(256), ConnectionLimits { clients: 128, peers: 54 });

@@ -24,9 +24,9 @@ const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct FloodControl {
     pause: Option<Pin<Box<Sleep>>>,
     paused_for: Duration,
-    /// Whether the server has written to the client since the last pause. Until it has, an empty
-    /// socket does not prove that the flood is over: a dead client's kernel keeps sending until it
-    /// gets a response.
+    /// Whether the server has written to the client since reading was last paused. A flood counts
+    /// as over only after such a write. Before it, an empty socket proves nothing, because a dead
+    /// client's kernel keeps sending buffered data until it gets a response.
     is_answered: bool,
     unfinished: Option<Unfinished>,
 }
@@ -107,7 +107,7 @@ mod tests {
     use crate::telemetry::metrics::PortMetrics;
 
     #[tokio::test(start_paused = true)]
-    async fn unfinished_headers_are_limited_in_number_and_time() {
+    async fn port_allows_at_most_64_connections_with_unfinished_http2_headers() {
         let port = Arc::new(Connections::new("clients", 1, PortMetrics::default()));
         let slot = poll_fn(|cx| port.poll_slot(None, cx)).await.expect("a free slot");
         let cx = &mut Context::from_waker(Waker::noop());
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn endless_flood_closes_its_connection() {
+    async fn connection_is_closed_when_its_http2_frame_flood_does_not_stop() {
         for (is_answered, is_read) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut control = FloodControl::default();
             let mut pauses = 0;

@@ -73,8 +73,9 @@ impl Head {
         u32::from_be_bytes(self.stream) & (u32::MAX >> 1)
     }
 
-    /// How much this frame deducts from the client's credit (its allowance of frames), with
-    /// `requests` in progress. For comparison, each response adds at least 60 to the credit.
+    /// Returns the cost of this frame, which is deducted from the client's allowance of frames.
+    /// `requests` is the number of requests in progress. For scale, each response adds at least 60
+    /// to the allowance.
     fn price(self, request_price: i64, requests: usize) -> i64 {
         match self.kind {
             DATA if self.length > 0 || self.flags != 0 => 0,
@@ -246,8 +247,8 @@ impl FrameFilter {
     }
 }
 
-/// Writes `head` to `out`, or merges the frame into `open`, the last DATA frame in `out`. Returns
-/// the frame that the next one may be merged into, with its position.
+/// Appends the frame header `head` to `out`, or merges the frame into the preceding DATA frame
+/// (`open`). Returns the position and header of the DATA frame that can still be extended, if any.
 fn pass_head(head: Head, open: Option<(usize, Head)>, out: &mut Vec<u8>) -> Option<(usize, Head)> {
     let is_plain_data = head.kind == DATA && head.flags == 0 && head.stream != [0; 4];
     if is_plain_data && head.length == 0 {
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn long_header_block_stays_in_several_frames() {
+    fn frame_filter_leaves_a_header_block_larger_than_one_frame_unchanged() {
         let full = vec![0x83; FRAME_BYTES_MAX];
         let sent = [frame(HEADERS, 0, 1, &full), frame(CONTINUATION, END_HEADERS, 1, b"\x86")];
         assert_eq!(filtered(&sent, 1000).expect("valid"), sent.concat());
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_data_of_a_stream_is_joined() {
+    fn frame_filter_merges_consecutive_data_frames_of_the_same_stream() {
         let data = |stream, payload: &[u8]| frame(DATA, 0, stream, payload);
         let rest = [
             data(3, b"c"),
@@ -358,7 +359,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_frames_cause_no_panic(frames: Vec<(u8, u8, Vec<u8>)>, piece in 1..100_usize) {
+        fn http2_frame_filter_never_panics(frames: Vec<(u8, u8, Vec<u8>)>, piece in 1..100_usize) {
             let frames = frames.iter().map(|(kind, flags, data)| frame(kind % 10, *flags, 1, data));
             let _ = filtered(&frames.collect::<Vec<_>>(), piece);
         }
@@ -400,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_stops_consuming_frames_when_the_flood_allowance_is_used_up() {
+    fn frame_filter_passes_only_the_first_few_frames_of_an_http2_settings_flood() {
         let settings = frame(SETTINGS, 0, 0, &[0; 6]);
         let taken = |requests| {
             let out = after_preface().filter(&mut &settings.repeat(1000)[..], requests);
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn long_trailers_close_the_connection() {
+    fn oversized_http2_request_trailers_close_the_connection() {
         let headers = |flags, stream, bytes| frame(HEADERS, flags, stream, &vec![0x83; bytes]);
         let with = |trailers| {
             let frames = [headers(END_HEADERS, 1, 16_000), headers(END_HEADERS, 3, 300), trailers];

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goaway_refuses_calls_above_its_last_stream_id() {
+    fn calls_on_newer_streams_are_refused_once_a_goaway_is_being_sent() {
         let goaway = GoAway::default();
         assert!(goaway.accept(Arrival(5)));
         let mut sending = pin!(goaway.send("why"));

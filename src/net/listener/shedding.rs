@@ -21,9 +21,9 @@ pub(crate) struct Shortage {
 }
 
 impl Connections {
-    /// Closes connections to end the memory `shortage`, and returns whether any was closed.
-    /// `more_bytes` returns how much a connection holds in addition to the memory that the port
-    /// tracks.
+    /// Closes connections to relieve the memory `shortage`, and returns whether any was closed. The
+    /// callback `more_bytes` reports any memory of a connection that the port does not track
+    /// itself.
     pub(crate) fn shed(
         &self,
         shortage: Shortage,
@@ -74,12 +74,12 @@ mod tests {
     }
 
     #[test]
-    fn largest_connections_are_closed_until_enough_memory_is_free() {
+    fn memory_shortage_closes_the_connections_that_hold_the_most_memory_first() {
         assert_eq!([0, 50, 51].map(|missing| chosen(missing, 0)), ["", "b", "bd"]);
     }
 
     #[test]
-    fn shedding_stops_once_connections_are_within_their_granted_memory() {
+    fn memory_shortage_closes_connections_only_while_they_exceed_their_guaranteed_total() {
         assert_eq!([100, 99, 10].map(|granted| chosen(1000, granted)), ["", "b", "bd"]);
     }
 }

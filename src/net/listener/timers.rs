@@ -14,8 +14,8 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The idle time after which hyper has certainly sent a ping.
 pub(super) const PINGED_AFTER: Duration = PING_INTERVAL.saturating_add(Duration::from_secs(5));
 
-/// The idle times after which the peer port sends a ping, and has certainly sent it. Members call
-/// each other every 5 s, so only unused connections are pinged.
+/// The idle time after which the peer port pings a connection. `PEER_PINGED_AFTER` adds a margin
+/// for sending the ping. Members call each other every 5 s, so only unused connections are pinged.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(6);
 pub(super) const PEER_PINGED_AFTER: Duration = Duration::from_secs(7);
 

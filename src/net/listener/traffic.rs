@@ -45,7 +45,7 @@ pub(crate) enum Direction {
     FromClient,
 }
 
-/// The kinds of reasons for which a member closes a connection. Each has a counter.
+/// Why a member closed a connection. Each reason has its own counter in the metrics.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Close {
     TimedOut,
@@ -150,14 +150,14 @@ impl Traffic {
         }
         shared.log.counts.idle_closed.inc();
         let sender = shared.sender.map(|sender| sender.to_string());
-        debug!(port = shared.log.port, sender, "an idle connection is closed");
+        debug!(port = shared.log.port, sender, "closed an idle connection");
     }
 
     /// Counts and logs that a time limit has ended one call of the connection.
     pub(crate) fn report_stalled_call(&self, why: &'static str) {
         let Some(shared) = &self.0 else { return };
         shared.log.counts.calls_timed_out.inc();
-        shared.log.warn(shared.sender, "a call is cancelled after a timeout", Some(why.to_owned()));
+        shared.log.warn(shared.sender, "cancelled a call that timed out", Some(why.to_owned()));
     }
 }
 
@@ -206,7 +206,8 @@ impl Progress {
 
 #[cfg(test)]
 impl Traffic {
-    /// A connection without a socket, whose reports go to `counts`.
+    /// Creates the traffic tracker of a test connection that has no socket. It records its metrics
+    /// in `counts`.
     pub(crate) fn for_tests(counts: &crate::telemetry::metrics::PortMetrics) -> Self {
         Self::new(Arc::new(PortLog::new("clients", counts.clone())), None)
     }

@@ -1,4 +1,5 @@
-//! The parsers and checks of this module without a connection, for the fuzzers.
+//! Entry points that let the fuzzers call the TLS parsers and certificate checks without a
+//! connection.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ pub fn accepts(ca: &[u8], lists: Option<&[u8]>, chain: &[u8], now_s: u64) -> Res
     trust.verify(leaf, intermediates, Usage::Client, now).map_err(|refusal| refusal.to_string())
 }
 
-/// Whether `pem` holds a usable private key, and a usable public key.
+/// Returns two flags: whether `pem` holds a usable private key, and whether it holds a usable
+/// public key.
 pub fn keys(pem: &[u8]) -> (bool, bool) {
     let private = keys::private_key(pem).map(|key| PublicKey::of(&*key));
     (private.is_ok(), PublicKey::from_pem(pem).is_ok())

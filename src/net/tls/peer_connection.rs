@@ -95,14 +95,15 @@ impl MemberStreams {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Counts a stream until the result is dropped.
+    /// Registers an open stream from a member. The stream counts as open until the returned guard
+    /// is dropped.
     pub fn begin(&self) -> MemberStream {
         self.0.fetch_add(1, Ordering::Relaxed);
         MemberStream(self.clone())
     }
 }
 
-/// Counts one stream of a member while it exists.
+/// A guard that counts one stream from a member as open, until the guard is dropped.
 #[derive(Debug)]
 pub struct MemberStream(MemberStreams);
 
@@ -115,8 +116,8 @@ impl Drop for MemberStream {
 /// The caller's certificate is not valid for the member id that it claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the caller's certificate is not valid for {member}.{MEMBER_DOMAIN} (or, with \
-     RAFT_PEER_TLS_IDENTITY=host, for that member's host), so it does not speak for node {member}"
+    "the caller's certificate does not speak for node {member}: it is not valid for \
+     {member}.{MEMBER_DOMAIN} (RAFT_PEER_TLS_IDENTITY=host also accepts that node's host name)"
 )]
 pub struct Impostor {
     /// The claimed member id.
@@ -124,7 +125,8 @@ pub struct Impostor {
 }
 
 impl PeerConnection {
-    /// Whether a certificate or the secret shows that a member makes this call.
+    /// Whether the caller has authenticated itself with a certificate or with the cluster's shared
+    /// secret.
     pub fn is_authenticated(&self) -> bool {
         self.demanded_certificate().is_some() || self.has_secret
     }

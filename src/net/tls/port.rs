@@ -150,8 +150,8 @@ impl Port {
         Arc::clone(&self.0.current().dialling)
     }
 
-    /// Begins the handshake on an accepted connection. The certificate of the other side will be in
-    /// `presented`.
+    /// Begins the TLS handshake on an accepted connection. The handshake stores the client's
+    /// certificate in `presented`.
     pub fn accept(&self, stream: TcpStream, presented: PresentedCertificate) -> Accepting {
         let is_anonymous = match self.0.role {
             Role::Clients => !self.0.options.names_users,

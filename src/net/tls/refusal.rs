@@ -39,7 +39,7 @@ pub(super) enum Flaw {
     UnknownIssuer,
     #[error("is no CA: only a certificate with CA:TRUE and keyCertSign may sign others")]
     NoCa,
-    #[error("allows fewer CAs below itself (pathlen) than the chain has")]
+    #[error("has a path length limit (pathlen) that the certificate chain exceeds")]
     PathTooLong,
     #[error("has a name that the name constraints of its CA exclude")]
     NameConstraint,
@@ -116,7 +116,7 @@ pub fn explain(error: &io::Error) -> String {
         }
         Error::AlertReceived(alert) => of_alert(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the other side speaks no TLS".to_owned()
+            "the other side does not use TLS".to_owned()
         }
         Error::PeerIncompatible(_) => {
             "the other side has no TLS version, cipher or signature scheme in common with this \
@@ -141,8 +141,8 @@ impl HandshakeError {
         self.0.get_ref()?.downcast_ref()
     }
 
-    /// Whether the server speaks TLS, but either side has ended the handshake, for example over a
-    /// missing certificate.
+    /// Whether either side rejected the TLS handshake, for example because of a missing
+    /// certificate. False if the server does not use TLS at all.
     pub(crate) fn is_rejection(&self) -> bool {
         matches!(self.tls_error(), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
     }

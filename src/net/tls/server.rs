@@ -31,7 +31,7 @@ pub(super) fn versions(min: MinVersion) -> &'static [&'static SupportedProtocolV
     }
 }
 
-/// Performs a port's handshakes with one version of its files.
+/// Performs a port's TLS handshakes. A new `Server` is built whenever the TLS files are reloaded.
 pub(super) struct Server {
     config: Arc<ServerConfig>,
     /// The configuration for health probes, which requests no client certificate. `None` at the

@@ -35,7 +35,7 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The offset of an extension, if `messages` begin with a `ClientHello` that has it.
+/// Returns the offset of `extension` in the `ClientHello` at the start of `messages`, if present.
 fn find(messages: &[u8], extension: [u8; 2]) -> Option<usize> {
     // The end of the field at `at`, which begins with a length of `width` bytes.
     let end = |at: usize, width: usize| {

@@ -101,7 +101,7 @@ pub(crate) const CIPHER_SUITES: [&str; 6] = [
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 
-/// The settings of a port that few operators change.
+/// The rarely changed TLS settings of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The offered TLS 1.2 suites. As in Go, TLS 1.3 suites are not configurable.
@@ -112,7 +112,8 @@ pub struct Options {
     pub(crate) is_self_signed: bool,
     /// Whether the common name in a client's certificate is taken as the client's user name.
     pub(crate) names_users: bool,
-    /// The certificate and the key for outgoing connections, if not the port's own.
+    /// A separate certificate and key for outgoing connections. If `None`, they use the port's
+    /// certificate and key.
     pub(crate) client_files: Option<(PathBuf, PathBuf)>,
     pub(crate) caller_names: CallerNames,
     /// The TLS settings for the metrics listener and Unix sockets. Set only if the client port

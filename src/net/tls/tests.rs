@@ -1,4 +1,4 @@
-//! Handshakes on loopback, with certificates made for each test.
+//! Tests TLS handshakes on loopback, with certificates generated for each test.
 
 use std::fs;
 use std::path::Path;
@@ -103,7 +103,7 @@ fn name(presented: &PresentedCertificate) -> Option<Arc<str>> {
 }
 
 #[tokio::test]
-async fn a_client_is_known_by_its_certificate() {
+async fn tls_handshake_yields_the_common_name_of_the_client_certificate() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
@@ -151,7 +151,7 @@ async fn only_the_client_port_accepts_a_health_probe_without_a_certificate() {
 }
 
 #[tokio::test]
-async fn server_certificate_identifies_a_user_only_if_it_passes_the_client_checks() {
+async fn client_using_the_servers_certificate_is_anonymous_if_the_allow_list_excludes_it() {
     let mut fixture = Fixture::new();
     let pair = fixture.authority.issue("root", &["127.0.0.1"]);
     pair.write(fixture.path(), "own");
@@ -170,7 +170,7 @@ async fn server_certificate_identifies_a_user_only_if_it_passes_the_client_check
 }
 
 #[tokio::test]
-async fn host_name_identifies_a_member_only_if_configured() {
+async fn certificate_for_a_host_name_identifies_a_member_only_in_host_identity_mode() {
     let mut fixture = Fixture::new();
     let of_host = fixture.authority.issue("etcd", &["127.0.0.1", "::1", "a.example"]);
     of_host.write(fixture.path(), "own");
@@ -199,7 +199,7 @@ async fn host_name_identifies_a_member_only_if_configured() {
 }
 
 #[tokio::test]
-async fn dialled_member_needs_an_allowed_certificate() {
+async fn dial_fails_when_an_allow_list_excludes_the_peers_certificate() {
     let mut fixture = Fixture::new();
     let (server, _watcher) = fixture.open(Role::Peers);
     for (name, host, refusal) in [
@@ -239,7 +239,7 @@ async fn dial(port: &Port, client: &Dialling, host: &str) -> Result<(), String> 
 }
 
 #[tokio::test]
-async fn caller_names_setting_decides_which_certificates_identify_a_member() {
+async fn peer_certificate_must_name_the_callers_host_unless_that_check_is_relaxed() {
     let mut fixture = Fixture::new();
     fixture.settings.identity = PeerIdentity::Host;
     for (caller_names, hosts, is_member) in [
@@ -299,7 +299,7 @@ async fn handshake_succeeds_with_any_server_name() {
 }
 
 #[tokio::test]
-async fn certificate_identifies_the_member() {
+async fn peer_certificate_is_accepted_only_for_the_member_id_that_it_names() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Peers);
     let members = Dialling::Members(port.clone());
@@ -342,7 +342,7 @@ pub(super) fn certificate(name: &str, hosts: &[&str]) -> Certificate {
 }
 
 #[test]
-fn wildcard_certificate_identifies_all_members() {
+fn wildcard_peer_certificate_is_accepted_for_any_member_id() {
     let certificate = |hosts: &[&str]| certificate("x", hosts);
     let all = certificate(&["*.raft-node.internal"]);
     assert!(all.speaks_for(1) && all.speaks_for(u64::MAX));
@@ -384,7 +384,7 @@ fn each_faulty_tls_file_is_reported_on_its_own_line() {
 }
 
 #[tokio::test]
-async fn reload_uses_valid_new_files_and_rejects_broken_ones() {
+async fn tls_reload_switches_to_new_files_only_if_they_are_valid() {
     let fixture = Fixture::new();
     let (port, mut watcher) = fixture.open(Role::Clients);
     assert!(watcher.look().is_none(), "nothing is new");
@@ -427,7 +427,7 @@ fn a_renewed_certificate_is_served_as_soon_as_it_is_valid() {
 }
 
 #[tokio::test]
-async fn a_start_does_not_fail_for_a_certificate_that_is_not_valid_yet() {
+async fn tls_port_opens_even_if_its_certificate_is_not_valid_yet() {
     let fixture = Fixture::new();
     assert_eq!(fixture.open(Role::Clients).0.not_valid_yet(), None);
     let early = |until| fixture.authority.issue_between("own", &["127.0.0.1"], 2090, until);

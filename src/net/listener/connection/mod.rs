@@ -256,8 +256,8 @@ impl<I> Connection<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads in small pieces with pauses, for backpressure. At full speed, every connection would
-    /// be read before the tasks that refuse requests and free memory get to run.
+    /// Reads in small pieces with pauses while memory is short. The pauses give other tasks time to
+    /// refuse requests and free memory before more data is read.
     fn poll_slowly(
         &mut self,
         cx: &mut Context<'_>,
@@ -297,7 +297,8 @@ impl<I> Connection<I> {
         error
     }
 
-    /// Reports an error of the socket if it is the kernel's timeout, such as that of TCP keepalive.
+    /// Returns the socket's `error`. If it is a kernel timeout, such as a failed TCP keepalive, it
+    /// is also counted and logged.
     fn socket_failed(&mut self, error: io::Error) -> io::Error {
         if error.kind() == io::ErrorKind::TimedOut { self.fail(error) } else { error }
     }
@@ -316,7 +317,7 @@ impl<I> Connection<I> {
         if let Some(unread) = &mut self.unread
             && unread.poll_expired(cx).is_ready()
         {
-            let why = "the client does not read (RAFT_CLIENT_UNREAD_TIMEOUT_MS)";
+            let why = "the client does not read its responses within RAFT_CLIENT_UNREAD_TIMEOUT_MS";
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
         }
         if let Some(ping) = &mut self.ping
@@ -334,7 +335,8 @@ impl<I> Connection<I> {
         Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the HTTP preface"))
     }
 
-    /// Returns `polled`, or an error if it is pending and the connection must close.
+    /// Passes on the I/O result `polled`. If the I/O is still pending but the connection must
+    /// close, returns an error instead.
     fn or_end<T>(
         &mut self,
         polled: Poll<io::Result<T>>,

@@ -1,4 +1,4 @@
-//! The time limits of a connection, and what it passes on to hyper.
+//! Tests the timeouts of an accepted connection, and the bytes that it passes on to hyper.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -34,7 +34,8 @@ async fn connected() -> (Connection<()>, TcpStream) {
     (Connection::new(Box::new(stream), None, slot, (), 0, TIMEOUTS), client)
 }
 
-/// Asserts that `error` came when `timeout` had passed since `start`, and was counted once.
+/// Asserts that the connection failed with `error` once `timeout` had elapsed since `start`. The
+/// metrics must show exactly one timeout.
 fn assert_timed_out(
     connection: &Connection<()>,
     error: &io::Error,
@@ -48,7 +49,7 @@ fn assert_timed_out(
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_client_times_out() {
+async fn new_connection_times_out_when_the_client_sends_nothing() {
     let (mut connection, _client) = connected().await;
     let start = Instant::now();
     let error = connection.read_u8().await.expect_err("the client sends nothing");
@@ -56,7 +57,7 @@ async fn silent_client_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unfinished_headers_time_out() {
+async fn connection_times_out_when_the_client_never_finishes_its_http2_headers() {
     /// A HEADERS frame without `END_HEADERS`.
     const HEADERS: [u8; 10] = [0, 0, 1, 1, 0, 0, 0, 0, 1, 0xbc];
     let (mut connection, mut client) = connected().await;
@@ -68,7 +69,7 @@ async fn unfinished_headers_time_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_that_does_not_read_times_out() {
+async fn connection_times_out_when_the_client_stops_reading() {
     let (mut connection, mut client) = connected().await;
     client.write_all(PREFACE).await.expect("written");
     connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
@@ -151,7 +152,7 @@ async fn ping_does_not_time_out_while_the_client_reads_queued_data() {
 }
 
 #[tokio::test]
-async fn stream_resets_are_throttled_only_after_the_first_burst() {
+async fn http2_stream_resets_are_throttled_only_when_the_client_keeps_sending_them() {
     const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
     let (mut connection, mut client) = connected().await;
     client.write_all(PREFACE).await.expect("written");
@@ -177,7 +178,7 @@ async fn sockets_have_tcp_keepalive() {
 }
 
 #[tokio::test]
-async fn http2_writes_are_vectored_only_after_the_first_write() {
+async fn http2_connection_advertises_vectored_writes_only_after_its_first_write() {
     let (mut connection, _client) = connected().await;
     assert!(!connection.is_write_vectored(), "h2 must see false before the first write");
     connection.write_all(b"settings").await.expect("written");
@@ -185,7 +186,7 @@ async fn http2_writes_are_vectored_only_after_the_first_write() {
 }
 
 #[tokio::test]
-async fn writes_of_http1_are_vectored() {
+async fn http1_connection_advertises_vectored_writes_before_its_first_write() {
     let (mut connection, mut client) = connected().await;
     client.write_all(b"GET").await.expect("written");
     connection.read_exact(&mut [0; 3]).await.expect("read");
@@ -193,7 +194,7 @@ async fn writes_of_http1_are_vectored() {
 }
 
 #[tokio::test]
-async fn the_protocol_is_known_from_the_first_bytes() {
+async fn listener_detects_the_http_version_from_the_first_bytes_of_a_connection() {
     let mut http2 = ProtocolDetection::new(TIMEOUTS.opening);
     assert_eq!(http2.protocol(&PREFACE[..10]), None);
     assert_eq!(http2.protocol(&PREFACE[10..23]), None);
@@ -214,7 +215,7 @@ impl ByteStream for tokio::io::BufWriter<tokio::io::DuplexStream> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backpressure_paces_reads_and_loses_no_byte() {
+async fn connection_under_backpressure_reads_slowly_without_losing_bytes() {
     let (mut connection, mut client) = connected().await;
     let sent: Vec<u8> = (0..=255).cycle().take(8 * SLOW_READ_BYTES).collect();
     client.write_all(&sent).await.expect("written");

@@ -33,8 +33,8 @@ use super::descriptors::ConnectionLimits;
 use super::port_log::{LOG_INTERVAL, PortLog};
 use super::traffic::{Close, Traffic};
 
-/// How many connections a full port compares when it looks for the idlest one to evict. A sample of
-/// this size finds one of the idlest.
+/// How many connections a full port samples when it picks an idle one to evict. The sample is large
+/// enough to contain one of the longest-idle connections.
 const COMPARED_MAX: usize = 512;
 
 /// How many extra connections a full client port admits, so that probes still get through. They use
@@ -182,9 +182,9 @@ impl Connections {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// A slot for a new connection from `sender`. A full port evicts its idlest connection, and the
-    /// slot is ready once that has closed. `None` if there is neither an idle connection nor a
-    /// spare slot, or if the sender's address is at its limit.
+    /// Allocates a slot for a new connection from `sender`. A full port evicts its idlest
+    /// connection, and returns `Pending` until that connection has closed. Returns `None` if no
+    /// room can be made, or if `sender` has reached the per-address limit.
     pub(super) fn poll_slot(
         self: &Arc<Self>,
         sender: Option<IpAddr>,
@@ -261,21 +261,23 @@ impl Connections {
         }
     }
 
-    /// The current slot limit, which is lower for a while after `shrink`.
+    /// Returns the port's current connection limit. `shrink` lowers it temporarily when file
+    /// descriptors run out.
     fn max_now(&self, table: &mut Table) -> usize {
         table.shrunk = table.shrunk.filter(|(_, since)| since.elapsed() < SHRUNK_FOR);
         table.shrunk.map_or(self.max, |(max, _)| max.min(self.max))
     }
 
-    /// Makes a connection close, unless one is closing already. False if no slot will become free.
+    /// Evicts an idle connection, unless another connection is already closing. Returns whether a
+    /// slot is about to become free.
     fn evict(&self, table: &mut Table) -> bool {
         let is_closing = |state: &Arc<ConnectionState>| state.closing.load(Ordering::Relaxed);
         table.window().any(is_closing) || self.close_idlest(table)
     }
 
-    /// Makes room in the spare slots, and returns whether a new connection gets one. If all are
-    /// taken, the oldest connection is told to close. The new connection does not wait for this,
-    /// because the old one may not close before its request ends.
+    /// Returns whether a new connection can have a spare slot (a slot beyond the port's limit). If
+    /// all spare slots are taken, their oldest connection is told to close. The new connection is
+    /// admitted at once, because the old one might stay open until its request ends.
     fn make_spare_slot(&self, table: &Table) -> bool {
         if table.spare.len() >= 2 * self.spare_max {
             return false;
@@ -399,7 +401,8 @@ impl ConnectionSlot {
         &self.state.client
     }
 
-    /// Counts the streams that members have open on this connection. Used at the peer port.
+    /// Returns the counter of streams that members have open on this connection. Used at the peer
+    /// port.
     pub fn member_streams(&self) -> &MemberStreams {
         &self.state.member_streams
     }

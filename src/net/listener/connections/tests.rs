@@ -22,7 +22,7 @@ fn free_slot(port: &Arc<Connections>) -> ConnectionSlot {
 }
 
 #[test]
-fn silent_connections_are_evicted_before_idle_ones() {
+fn full_port_first_evicts_connections_that_have_never_sent_anything() {
     let port = port(2);
     let idle = free_slot(&port);
     idle.set_protocol_known();
@@ -38,7 +38,7 @@ fn silent_connections_are_evicted_before_idle_ones() {
 }
 
 #[test]
-fn busy_connection_is_not_evicted() {
+fn full_port_does_not_evict_a_connection_with_a_request_in_progress() {
     let port = port(1);
     let served = free_slot(&port);
     let request = served.client_connection().begin_request();
@@ -53,7 +53,7 @@ fn busy_connection_is_not_evicted() {
 }
 
 #[test]
-fn full_port_admits_probes_to_spare_slots_by_evicting_the_oldest_probe() {
+fn full_port_evicts_its_oldest_health_probe_connection_to_admit_a_new_one() {
     let all = Connections::new("clients", 1, PortMetrics::default());
     let port = Arc::new(Connections { spare_max: 2, ..all });
     let served = free_slot(&port);
@@ -78,7 +78,7 @@ fn full_port_admits_probes_to_spare_slots_by_evicting_the_oldest_probe() {
 }
 
 #[test]
-fn slots_are_limited_per_address() {
+fn port_limits_the_number_of_connections_from_one_ip_address() {
     let all = Connections::new("clients", 9, PortMetrics::default());
     let port = Arc::new(Connections { per_address_max: 2, ..all });
     let slot = |address: &str| match slot_of(&port, address.parse().ok()) {
@@ -96,7 +96,7 @@ fn slots_are_limited_per_address() {
 }
 
 #[test]
-fn longest_idle_connection_is_evicted() {
+fn full_port_evicts_the_connection_that_has_been_idle_longest() {
     let port = port(3);
     let all = [free_slot(&port), free_slot(&port), free_slot(&port)];
     for (active_ms, slot) in [(3, &all[0]), (1, &all[1]), (2, &all[2])] {

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcard_stands_for_exactly_one_label() {
+    fn certificate_wildcard_matches_exactly_one_dns_label() {
         for (pattern, host, is_match) in [
             ("*.etcd", "n1.etcd", true),
             ("*.ETCD", "n1.etcd.", true),

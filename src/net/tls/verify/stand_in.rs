@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn stripped_copy_of_an_intermediate_cannot_bypass_name_constraints() {
+    fn name_constraints_of_a_ca_apply_even_if_the_chain_includes_a_copy_without_them() {
         let key = || KeyPair::generate().expect("a key");
         let root = CertifiedIssuer::self_signed(ca("root"), key()).expect("a root");
         let (mut params, middle_key) = (ca("middle"), key());

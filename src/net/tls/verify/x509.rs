@@ -9,7 +9,7 @@ use crate::net::tls::algorithms;
 use crate::net::tls::keys::PublicKey;
 use crate::net::tls::refusal::Flaw;
 
-/// The side of a connection that a certificate is presented for.
+/// Whether a certificate is used to authenticate a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
     Client,
@@ -133,7 +133,8 @@ pub(crate) fn check(
     }
 }
 
-/// The checks for an issuer. `below` is the number of CAs under it.
+/// Checks that `certificate` may act as an issuer. `below` is the number of CAs between it and the
+/// leaf.
 pub(super) fn check_issuer(
     certificate: &X509Certificate<'_>,
     below: usize,
