@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_matches_its_hash_and_the_hash_is_not_a_token() {
+    fn address_token_in_a_call_hashes_to_the_value_published_in_responses() {
         let token = AddressToken::new(7);
         let (mut call, mut response) = (MetadataMap::new(), MetadataMap::new());
         token.add_to(&mut call);

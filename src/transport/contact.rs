@@ -16,14 +16,15 @@ use crate::raft::types::NodeId;
 /// which leaves a margin for late ones. A dead member is detected within a second.
 const SILENCE_MAX: Duration = Duration::from_millis(800);
 
-/// A peer whose last message is not older than this needs no additional pings.
+/// After a message from a peer arrives, no extra liveness pings are sent to that peer for this
+/// long.
 const MESSAGE_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// How many times a peer's activity is checked within one silence timeout.
 const SILENCE_STEPS: u32 = 6;
 
-/// The minimum number of bytes that count as a transfer. Fewer do not show that the peer is alive,
-/// because the kernel of a frozen peer still acknowledges heartbeats.
+/// The minimum traffic, in bytes, that shows that a peer is alive. Less traffic proves nothing,
+/// because the kernel of a frozen peer still acknowledges heartbeat packets.
 const TRANSFER_BYTES: u64 = 8 << 10;
 
 /// The byte counts of the connections that this member has dialled to one peer. They are checked
@@ -147,7 +148,7 @@ mod tests {
     const SECOND_US: u64 = 1_000_000;
 
     #[test]
-    fn contact_is_stale_after_a_second_of_silence() {
+    fn peer_counts_as_unreachable_after_one_second_without_a_frame() {
         let contact = Contact::default();
         assert_eq!((contact.age(5), contact.is_recent(5)), (None, false), "no frame yet");
         contact.ping_came(0);
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn received_ping_does_not_count_as_a_recent_message() {
+    fn ping_from_a_peer_does_not_update_the_time_of_its_last_raft_message() {
         let contact = Contact::default();
         contact.ping_came(SECOND_US);
         assert!(!contact.has_recent_message(SECOND_US));

@@ -18,11 +18,11 @@ use tonic::service::{LayerExt, Layered};
 use tonic::transport::Channel;
 use tower::util::{MapRequest, MapRequestLayer, MapResponse};
 
-/// The head of a message of gRPC: one byte for compression, and four for the length.
+/// The size of a gRPC message's prefix: one byte for the compression flag, and four for the length.
 const HEAD_BYTES: usize = 5;
 
-/// Only body chunks above this size are split. For a smaller message, tonic's 8 KiB buffer need not
-/// grow, even though tonic reserves the message's size twice.
+/// Only HTTP body chunks above this size are split. A smaller message needs no splitting: tonic
+/// reserves twice its size, which still fits tonic's initial 8 KiB buffer.
 const LARGE_BYTES: usize = 4 << 10;
 
 type OnRequest = fn(Request<Body>) -> Request<Body>;
@@ -111,7 +111,7 @@ mod tests {
         }
     }
 
-    /// A message of `bytes`, with its head.
+    /// Builds a length-prefixed gRPC message with a payload of the given size.
     fn message(bytes: usize) -> Vec<u8> {
         let length = u32::try_from(bytes).expect("short").to_be_bytes();
         [&[0], &length[..], &vec![7_u8; bytes]].concat()
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_message_takes_no_more_memory_than_its_size() {
+    async fn receive_buffer_of_a_large_grpc_message_is_barely_larger_than_the_message() {
         const MESSAGE_BYTES: usize = 1 << 20;
         let mut messages = received(vec![message(MESSAGE_BYTES).into()]);
         let message = messages.message().await.expect("a valid body").expect("a message");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_arrive_whole_however_they_are_split() {
+    async fn grpc_messages_are_decoded_intact_for_any_chunk_size_of_the_http_body() {
         const LENGTHS: [usize; 6] = [3, 10_000, 0, 5000, 100_000, 1];
         let bytes = Bytes::from(LENGTHS.map(message).concat());
         for piece in [1, 4096, 5000, 10_007, bytes.len()] {

@@ -78,9 +78,9 @@ impl Log {
 
 /// A hint for operators whose members do not agree on the id of their cluster.
 pub const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the ids in \
-    RAFT_PEERS, and a restore's file and revision bump: compare these on both members. If a member \
-    began with a wrong value, correct it, and move the contents of that member's data directory \
-    away";
+    RAFT_PEERS and, after a restore, the backup file and the revision bump. Compare these on both \
+    members. If a member was first started with a wrong value, correct the value, and move the \
+    contents of that member's data directory away";
 
 /// A hint for when a peer cannot be dialled, although calls with its id arrive.
 pub const ADDRESS_HINT: &str = "calls from this peer are refused until this member has connected \
@@ -88,8 +88,8 @@ pub const ADDRESS_HINT: &str = "calls from this peer are refused until this memb
     and whether this member can dial it";
 
 /// A hint for when nothing listens at a peer's address.
-pub const LISTEN_HINT: &str = "if that member runs, check its RAFT_PEER_LISTEN: the port must \
-    match, and the host must be reachable from here, for example 0.0.0.0";
+pub const LISTEN_HINT: &str = "if the peer is running, check its RAFT_PEER_LISTEN: it must listen \
+    on the dialled port, and on an interface that this member can reach (0.0.0.0 means all)";
 
 /// A hint for when this member can dial a peer, but the peer cannot dial this member.
 pub const OWN_ADDRESS_HINT: &str =

@@ -45,7 +45,8 @@ pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     request
 }
 
-/// Like [`signed`], and adds `known`, the directory id recorded for the receiver, if there is one.
+/// Like [`signed`], but also sends `known`: the data directory id that this member has recorded for
+/// the receiver, if any.
 pub fn signed_to<T>(message: T, config: &Config, known: Option<DirectoryId>) -> Request<T> {
     let mut request = signed(message, config);
     add_directory_id(request.metadata_mut(), RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_id_round_trips() {
+    fn data_directory_id_survives_a_round_trip_through_grpc_metadata() {
         for id in [1, u64::MAX] {
             let config = member(id);
             let response = answered((), &config, true);
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn caller_proves_that_it_knows_the_receivers_directory_id() {
+    fn receiver_recognises_its_own_data_directory_id_in_the_metadata_of_a_call() {
         let (caller, receiver) = (member(7), member(8));
         let knows =
             |known| knows_our_directory(signed_to((), &caller, known).metadata(), &receiver);
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn permanent_refusal_is_distinguished_from_others() {
+    fn reason_for_a_permanent_peer_rejection_is_recovered_from_the_grpc_status() {
         for why in [
             PeerRejection::Removed,
             PeerRejection::OtherDirectory,

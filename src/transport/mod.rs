@@ -284,12 +284,13 @@ pub type Spawn = Arc<dyn Fn(&'static str, Work) -> AbortHandle + Send + Sync>;
 pub struct Config {
     /// The id of the cluster. Frames of other clusters are refused.
     pub cluster: u64,
-    /// The ids of former clusters that this member has left to continue alone with its data.
-    /// Callers from them are rejected with [`PeerRejection::ClusterLeft`].
+    /// The ids of the clusters that this member belonged to before it was forced to form a new
+    /// cluster. Callers from those clusters are rejected with [`PeerRejection::ClusterLeft`].
     pub left_clusters: Vec<u64>,
-    /// The id that the cluster would have if it had started without data. If it differs from
-    /// `cluster`, callers with this id are rejected with [`PeerRejection::ClusterHasData`]. Such a
-    /// caller has an empty directory, or belongs to another cluster.
+    /// The id that this cluster would have had if it had started empty. A cluster that started with
+    /// data has a different id, and rejects callers that use this one with
+    /// [`PeerRejection::ClusterHasData`]. Such a caller has an empty directory, or belongs to
+    /// another cluster.
     pub id_without_data: u64,
     /// The id of this member.
     pub me: NodeId,
@@ -501,8 +502,8 @@ impl Transport {
         });
     }
 
-    /// Sets the members that were removed for good. When one of them calls, it is rejected with
-    /// that reason.
+    /// Sets the members that were permanently removed. Their calls are rejected with
+    /// [`PeerRejection::Removed`].
     pub fn set_removed(&self, removed: BTreeSet<NodeId>) {
         self.peers.set_removed(removed);
     }

@@ -147,7 +147,8 @@ impl Peer {
         }
     }
 
-    /// The counts so far. `now_us` is the time since the start.
+    /// Returns this peer's connection state and traffic counters. `now_us` is the time since the
+    /// transport started.
     pub fn counts(&self, now_us: u64) -> PeerCounts {
         PeerCounts {
             id: self.id,
@@ -185,8 +186,8 @@ impl Peer {
         self.addr().is_some() || self.followed.load(Ordering::Relaxed)
     }
 
-    /// Stores the peer's token hash from `metadata`, which must come from a response of the peer's
-    /// address. Returns false if there is no hash.
+    /// Stores the hash of the peer's address token, and returns false if `metadata` has none. Pass
+    /// only the metadata of a response on a connection that this member dialled.
     pub fn learn_token(&self, metadata: &MetadataMap) -> bool {
         let Some(hash) = TokenHash::read(metadata) else { return false };
         *self.token_hash.locked() = Some(hash);
@@ -344,7 +345,8 @@ impl Peer {
         votes.remove(at).answer.send(reply).map_err(|_| Dropped::Closed)
     }
 
-    /// Notes that a control connection is in use, in either direction.
+    /// Records that a control connection with the peer is in use, so that the next loss of the peer
+    /// is reported.
     pub fn set_in_use(&self) {
         self.may_report_loss.store(true, Ordering::Release);
     }

@@ -1,5 +1,5 @@
-//! Calls to a peer port outside of the transport's streams: by address, to a node that need not be
-//! a member yet.
+//! Makes one-off gRPC calls to the peer port at a given address. These calls bypass the transport's
+//! streams, so the called node need not be a member yet.
 
 use std::time::Duration;
 

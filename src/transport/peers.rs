@@ -30,7 +30,7 @@ use crate::raft::types::NodeId;
 /// list.
 const INBOUND_ONLY_MAX: usize = 32;
 
-/// All peers, and what their lanes and streams share.
+/// The table of all peers, and the state that their connections share.
 #[derive(Debug)]
 pub struct Peers {
     /// The settings of the transport.

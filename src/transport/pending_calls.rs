@@ -1,4 +1,4 @@
-//! The calls outside of Raft between this member and one peer that have no reply yet.
+//! Tracks the unanswered non-Raft calls, such as lease requests, between this member and one peer.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};

@@ -156,7 +156,7 @@ mod tests {
     const BOUNDS: Bounds = Bounds { frames_max: 4, bytes_max: 100 };
 
     #[tokio::test]
-    async fn queue_is_bounded_in_frames_and_bytes_until_drained() {
+    async fn send_queue_drops_a_frame_that_would_exceed_its_frame_or_byte_limit() {
         let slot = Slot::default();
         let (_, mut frames) = slot.open(BOUNDS);
         for frame in 0..4 {

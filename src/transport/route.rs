@@ -51,7 +51,7 @@ pub struct Path {
     pub dialled: Dialled,
 }
 
-/// The kinds of messages. All messages of a kind may take the same streams.
+/// A category of messages for routing. The category determines which streams may carry a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A vote request or `TimeoutNow`. It is sent as a separate gRPC call if this member's control

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_with_the_secret_is_authenticated() {
+    async fn peer_call_that_carries_the_cluster_secret_is_authenticated() {
         let answer = |Extension(connection): Extension<PeerConnection>| async move {
             if connection.is_authenticated() { StatusCode::ACCEPTED } else { StatusCode::FORBIDDEN }
         };
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn short_unprintable_or_too_many_secrets_are_refused() {
+    fn secret_file_is_refused_if_its_secrets_are_too_short_unprintable_or_too_many() {
         for bad in ["", "\n\n", "short", "with blanks between the words", "ünprintable-as-it-is"] {
             assert!(PeerSecret::parse(bad.as_bytes()).is_err(), "{bad:?}");
         }

@@ -337,9 +337,9 @@ impl<I: Inbox> Reader<I> {
                 return Err(refused(&self.peers, self.sender, gone));
             }
             if let Some(number) = frame.ping() {
-                // Mark the connection as in use only once a ping arrives. Before its first ping,
-                // the peer may drop this stream because its second stream was refused. That must
-                // not be reported as the loss of the peer.
+                // Enable loss reports for this peer only once a ping arrives. Before its first
+                // ping, the peer might drop this stream just because its second stream was refused.
+                // That does not mean that the peer is lost.
                 self.peer.set_in_use();
                 self.peer.contact.ping_came(self.peers.now_us());
                 let pong = encode::pong(number);
@@ -361,8 +361,8 @@ impl<I: Inbox> Reader<I> {
 
 type Reading = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
 
-/// A response body that reads the request while it writes the replies. It ends with the request, or
-/// when another stream takes its place.
+/// The response body of a peer's stream. Polling it yields this member's replies, and also reads
+/// the peer's requests. It ends when the request stream ends, or when a newer stream replaces it.
 pub struct Replies<T> {
     /// The future that reads the request stream. `None` after the request has ended.
     reading: Option<Reading>,

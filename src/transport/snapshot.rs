@@ -33,10 +33,10 @@ use crate::proto::raft::snapshot_frame::Body;
 use crate::raft::message::Message;
 use crate::raft::types::{Index, Term};
 
-/// Maximum number of pieces that wait for the socket.
+/// Maximum number of snapshot chunks that are queued for sending.
 const PIECES_WAITING_MAX: usize = 2;
-/// The timeout for receiving a piece, creating the file or finishing it, as a multiple of
-/// `snapshot_stall_timeout`.
+/// The timeout for each step of receiving a snapshot, as a multiple of `snapshot_stall_timeout`.
+/// The steps are creating the file, receiving one chunk, and finishing the file.
 const STEP_STALLS: u32 = 6;
 
 /// Runs the snapshot lane to `peer` until its task is aborted. Sends the newest snapshot for each

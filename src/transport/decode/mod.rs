@@ -152,8 +152,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Converts the result of an identity check to the error with which `me` refuses `from`, if
-    /// any.
+    /// Converts a failed identity check into an error. `from` is the checked peer, and `me` is this
+    /// member.
     pub(super) fn of_check(check: ClaimCheck, from: NodeId, me: NodeId) -> Result<(), Self> {
         match check {
             ClaimCheck::Current | ClaimCheck::Unknown => Ok(()),
@@ -201,7 +201,7 @@ impl From<Error> for Status {
 /// The lane that a stream belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// For votes, heartbeats, `TimeoutNow`, and forwarded requests.
+    /// The connection for votes, heartbeats, `TimeoutNow`, and forwarded requests.
     Control,
     /// For entries.
     Bulk,
@@ -422,7 +422,8 @@ impl Decoder {
         Ok(self.message(term, body))
     }
 
-    /// The message for the core after a snapshot with this header is stored.
+    /// Builds the `InstallSnapshot` message that the Raft core gets once a received snapshot is
+    /// stored.
     pub fn installed(&self, term: Term, meta: SnapshotMeta) -> Message {
         self.message(term, Body::InstallSnapshot { meta: Box::new(meta) })
     }

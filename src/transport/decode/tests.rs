@@ -1,4 +1,5 @@
-//! Encoded messages are decoded unchanged, damaged frames are rejected, and no input panics.
+//! Tests that encoded messages are decoded unchanged, that damaged frames are rejected, and that no
+//! input causes a panic.
 
 use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
@@ -181,12 +182,12 @@ fn round_trip(message: &Message) -> Option<Result<Message, Error>> {
 
 proptest! {
     #[test]
-    fn every_message_round_trips(message in messages()) {
+    fn every_raft_message_is_unchanged_after_encoding_and_decoding(message in messages()) {
         prop_assert_eq!(round_trip(&message), Some(Ok(message)));
     }
 
     #[test]
-    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
+    fn peer_frame_decoder_does_not_panic_on_random_bytes(bytes in vec(any::<u8>(), 0..200)) {
         for reader in READERS {
             reader(&bytes);
         }
@@ -235,7 +236,7 @@ fn append(prev: (u64, u64), entries: &[(u64, u64)]) -> wire::AppendRequest {
 }
 
 #[test]
-fn non_consecutive_entries_are_refused() {
+fn decoder_refuses_log_entries_that_are_not_consecutive() {
     let read = |frame| decoder().append_request(frame).map(drop);
     assert_eq!(read(append((1, 3), &[(1, 4), (2, 5)])), Ok(()));
     let gap = Error::Disorder { what: "entry", before: 4, found: 6 };
@@ -253,7 +254,7 @@ fn non_consecutive_entries_are_refused() {
 }
 
 #[test]
-fn foreign_and_misaddressed_frames_are_refused() {
+fn decoder_refuses_a_frame_with_the_wrong_cluster_sender_or_receiver() {
     let read = |cluster, from, to| {
         let mut frame = append((0, 0), &[]);
         frame.route = Some(wire::Route { cluster, from, to });
@@ -317,7 +318,7 @@ fn configuration_with_an_invalid_voter_list_is_refused() {
 }
 
 #[test]
-fn oversized_configurations_are_refused() {
+fn decoder_refuses_an_oversized_cluster_configuration() {
     type Fill = fn(&mut wire::Configuration, u64);
     let fills: [Fill; 4] = [
         |config, id| config.promoting.push(wire::Promotion { id, replaces: 0 }),

@@ -90,7 +90,8 @@ struct Control {
     forward_replies: Streaming<wire::ForwardReply>,
 }
 
-/// A call that waits for a connection, and the time when it was queued.
+/// A vote request or `TimeoutNow` that waits for a connection to the peer, with the time when it
+/// was queued.
 type Waiting = Option<(Instant, Call)>;
 
 impl<I: Inbox> Outbound<I> {
@@ -248,8 +249,8 @@ impl<I: Inbox> Outbound<I> {
     ) -> Result<(), String> {
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
-        // The response may omit the peer's directory id only if this member knows none for the
-        // peer. Otherwise the call carried that id, and the peer echoes it unless it has lost its
+        // Skip the check if the response has no directory id and none is recorded for the peer. If
+        // an id is recorded, the peer must echo it. A missing echo means that the peer has lost its
         // data directory (see `metadata`).
         let directory = metadata::directory_id(metadata);
         if directory.is_none() && known.is_none() {
@@ -400,9 +401,9 @@ impl<I: Inbox> Outbound<I> {
         Ok(replies.into_inner())
     }
 
-    /// Reports the peer as lost if the broken bulk connection had `carried` entries, because the
-    /// core must know that in-flight entries are gone. If the peer has crashed, the control lane
-    /// reports the loss instead.
+    /// Handles the failure of the bulk connection. If log entries were sent on it (`carried`),
+    /// reports the peer as lost, so that the Raft core knows that in-flight entries are gone. If
+    /// the peer has crashed, the control connection's task reports the loss instead.
     async fn bulk_broke(&self, carried: bool) {
         if !carried {
             return;
@@ -436,12 +437,13 @@ async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) ->
     }
 }
 
-/// The reply to a call, its metadata, and the directory id that the call expected of the peer.
-/// `None` if the call failed or has no reply for the core.
+/// The result of a vote call: the peer's reply, the response metadata, and the data directory id on
+/// record for the peer when the call was sent. `None` if the call failed or has no reply for the
+/// Raft core.
 type Answer = Option<(Message, MetadataMap, Option<DirectoryId>)>;
 type CallInFlight = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
-/// Makes one call, and returns the reply for the core.
+/// Sends one vote request or `TimeoutNow` to the peer, and returns any reply for the Raft core.
 async fn make_call(
     mut client: RaftClient<PeerChannel>,
     decoder: Decoder,

@@ -14,9 +14,11 @@ use crate::transport::peers::Peers;
 
 /// A connection that lasted this long resets the backoff.
 const STABLE_CONNECTION: Duration = Duration::from_secs(1);
-/// How long a peer may fail to dial this member back, on first contact, before a warning is logged.
+/// On first contact, a peer dials this member back to verify its address. A warning is logged if
+/// that has not succeeded within this time.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// How long failed dials are not logged after this member starts or a connection breaks.
+/// The grace period after this member starts or a connection breaks. Failed dials are not logged
+/// during this period.
 const BRIEF_ABSENCE: Duration = Duration::from_secs(3);
 /// How long a peer that stopped gracefully may stay unreachable before a warning is logged.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);

@@ -1,4 +1,4 @@
-//! Callers that speak the raw protocol, and the refusal of their invalid frames.
+//! Tests that a member refuses invalid frames, using a client that sends raw protocol frames.
 
 use tonic::transport::Channel;
 use tonic::{Code, Response, Streaming};

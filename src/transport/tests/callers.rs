@@ -24,7 +24,7 @@ fn survivor() -> (Member, SocketAddr) {
 
 /// Each member must dial the other before it can verify the other's calls.
 #[test]
-fn two_members_that_never_met_accept_each_other() {
+fn two_members_accept_each_other_on_first_contact() {
     let ([node1, node2], peers) = two_listeners();
     // Use a long dial timeout, so that a busy machine causes no failed dial.
     let slow_config = |id| Config { dial_timeout: TIMEOUT, ..config(id) };
@@ -48,7 +48,7 @@ fn refusal(member: &Member, directory_id: u64) -> Status {
 }
 
 #[test]
-fn impostor_is_refused_and_does_not_lock_out_the_real_member() {
+fn member_can_still_connect_after_an_impostor_with_its_id_was_refused() {
     let ([node1, node2], peers) = two_listeners();
     let mut node1 = Member::start(1, node1, &peers, Store::default());
     let later = DirectoryId::new(u16::MAX, 99).0;
@@ -131,8 +131,8 @@ fn peer_refuses_a_known_member_that_returns_with_a_new_data_directory() {
     assert!(!node1.transport.connected(node(2)), "member 1 does not connect to the wiped member");
 }
 
-/// A node that restarts without a log knows no peers, and so accepts every caller. If it was a
-/// member before, the calling leader must detect the lost directory itself.
+/// A member that restarts with an empty data directory knows no peers, and so accepts every caller.
+/// The leader that dials it must therefore detect the data loss.
 #[test]
 fn restarted_member_without_a_peer_list_is_refused_if_it_lost_its_data() {
     let (mut node1, addr) = survivor();
@@ -155,7 +155,7 @@ fn restarted_member_without_a_peer_list_is_accepted_if_it_kept_its_data() {
 }
 
 #[test]
-fn directory_id_is_checked_for_members_but_not_for_non_members() {
+fn transport_checks_the_data_directory_id_only_of_callers_that_claim_to_be_members() {
     let (node1, _node2) = pair([Store::default(), Store::default()]);
     Runtime::new().unwrap().block_on(async {
         // This caller claims to be member 2, but lacks member 2's directory id.

@@ -1,4 +1,4 @@
-//! When only one member can dial the other, messages take the connections that remain.
+//! Tests that two members still exchange messages when only one of them can dial the other.
 
 use tokio::net::TcpStream;
 
@@ -83,7 +83,7 @@ fn member_that_cannot_dial_uses_inbound_connections() {
     }
 }
 
-/// The reply of the members in these tests: each lease has as many seconds left as its id.
+/// Builds a fake reply to a lease request. Each lease's remaining TTL, in seconds, equals its id.
 pub(super) fn lease_times(questions: &[wire::LeaseQuestion]) -> Vec<wire::LeaseTime> {
     let time = |question: &wire::LeaseQuestion| wire::LeaseTime {
         found: true,

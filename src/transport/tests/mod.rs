@@ -1,5 +1,5 @@
-//! Members on loopback sockets. Each has its own runtime, so that it can be killed like a process:
-//! all its sockets close at once, without a message.
+//! Tests the transport with members on loopback sockets. Each member has its own runtime, so that
+//! it can be killed like a process: all its sockets close at once, without a message.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Mutex;
@@ -330,7 +330,7 @@ fn connect_lanes(node1: &mut Member, node2: &mut Member) {
 }
 
 #[test]
-fn every_kind_of_message_and_reply_arrives() {
+fn transport_delivers_every_kind_of_raft_message_and_reply() {
     let (mut node1, mut node2) = pair([Store::default(), Store::default()]);
     assert!(node1.transport.connected(node(2)) && node2.transport.connected(node(1)));
     let asks = |origin| RequestId { origin: node(origin), sequence: 5 };
@@ -364,7 +364,7 @@ fn every_kind_of_message_and_reply_arrives() {
 }
 
 #[test]
-fn entries_arrive_in_order_and_whole_however_large_their_frames() {
+fn transport_delivers_log_entries_intact_and_in_order_even_in_large_frames() {
     let (node1, mut node2) = pair([Store::default(), Store::default()]);
     let mut sent = Vec::new();
     let mut first = 1;
@@ -380,7 +380,7 @@ fn entries_arrive_in_order_and_whole_however_large_their_frames() {
 }
 
 #[test]
-fn killed_peer_is_reported_once_and_reconnected() {
+fn transport_reports_a_peer_as_lost_exactly_once_each_time_it_is_killed() {
     let (mut node1, node2) = pair([Store::default(), Store::default()]);
     let addr = node2.kill();
     let killed = Instant::now();
@@ -416,7 +416,7 @@ fn closing_the_transport_notifies_peers_and_lets_the_port_shut_down() {
 }
 
 #[test]
-fn a_removed_peer_is_refused_and_a_new_one_is_dialled() {
+fn transport_refuses_a_removed_peer_until_it_is_added_again() {
     let (mut node1, mut node2) = pair([Store::default(), Store::default()]);
     node1.transport.set_removed([node(2)].into());
     node1.transport.update_peers([]);
@@ -434,7 +434,7 @@ fn a_removed_peer_is_refused_and_a_new_one_is_dialled() {
 }
 
 #[test]
-fn queued_entries_are_bounded_and_do_not_delay_heartbeats() {
+fn heartbeats_still_arrive_when_the_send_queue_for_log_entries_is_full() {
     let (node1, mut node2) = pair([Store::default(), Store::default()]);
     let wait = node2.runtime.block_on(Arc::clone(&node2.entries_wait).acquire_owned()).unwrap();
     let mut index = 1;
@@ -486,7 +486,7 @@ fn a_large_snapshot_arrives_whole_within_bounded_memory() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_sent_is_reported_and_not_installed() {
+fn snapshot_transfer_fails_when_the_sender_cannot_read_the_snapshot() {
     let failing = Store { bytes: 10 << 20, fail_at: Some(1 << 20), ..Store::default() };
     let (mut node1, mut node2) = pair([failing.clone(), failing.clone()]);
     node1.send(2, beat(1));
@@ -520,7 +520,7 @@ fn sending_a_missing_snapshot_fails() {
 /// A `PeerCalls` handle must not keep the snapshot store alive, because the metrics hold such a
 /// handle and may outlive the node.
 #[test]
-fn stopped_member_frees_its_snapshot_store_while_a_call_handle_exists() {
+fn stopped_member_frees_its_snapshot_store_even_if_a_peer_rpc_handle_outlives_it() {
     let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[node1.try_clone().unwrap(), node2]);
     let store = Store::default();

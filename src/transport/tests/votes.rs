@@ -1,9 +1,9 @@
-//! Requests for votes, and which reply each gets.
+//! Tests that vote requests are delivered, and that each gets the right reply.
 
 use super::*;
 
 #[test]
-fn vote_replies_reach_the_matching_calls() {
+fn vote_replies_are_delivered_correctly_while_several_vote_requests_are_pending() {
     let (mut node1, mut node2) = pair([Store::default(), Store::default()]);
     let ask = |member: &Member, term: u64, pre_vote| {
         let body = Body::RequestVote { last: EntryId::default(), pre_vote, transfer: false };
@@ -24,7 +24,7 @@ fn vote_replies_reach_the_matching_calls() {
 }
 
 #[test]
-fn proxied_vote_reply_matches_the_requested_term() {
+fn vote_request_on_behalf_of_a_candidate_ignores_a_vote_from_an_earlier_term() {
     let (mut node1, node2) = pair([Store::default(), Store::default()]);
     let (sender, mut requests) = mpsc::channel(4);
     let inbox = Mailbox::new(sender);
@@ -58,7 +58,7 @@ fn proxied_vote_reply_matches_the_requested_term() {
 }
 
 #[test]
-fn early_vote_request_is_sent_once_connected() {
+fn vote_request_queued_before_the_peer_starts_is_delivered_after_connecting() {
     let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[node1.try_clone().unwrap(), node2.try_clone().unwrap()]);
     let node1 = Member::start(1, node1, &peers, Store::default());
