@@ -51,7 +51,7 @@ const CASES: [Case; 8] = [
     Case::SixteenReplicas,
 ];
 
-/// The leader's CPU time for a put, and the writers' p99, in microseconds.
+/// Two measurements in microseconds: the leader's CPU time per put, and the writers' p99 latency.
 type Figures = [f64; 2];
 
 /// Measures the baseline (the first case) and the cases in `named`. Measures all cases if `named`

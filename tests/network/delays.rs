@@ -1,5 +1,5 @@
-//! Slow links with the default timeouts: everything works, only slower, as long as leadership is
-//! stable.
+//! Tests clusters on slow links with the default timeouts. Every operation must still succeed as
+//! long as leadership is stable.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::namespaces::Namespaces;
 
 /// The one-way delay to another continent.
 const CONTINENT: Duration = Duration::from_millis(40);
-/// The one-way delay across an ocean and beyond.
+/// The one-way network delay of a long intercontinental link.
 const OCEAN: Duration = Duration::from_millis(100);
 
 /// How long `of_one_member` keeps one member's links slow.
@@ -27,7 +27,7 @@ pub async fn of_an_ocean() {
     serves_with(OCEAN).await;
 }
 
-/// One follower is far away; the others are a quorum without it.
+/// Tests that the majority keeps serving while one follower has slow links.
 pub async fn of_one_member() {
     despite_stalls(others_are_served).await;
 }

@@ -1,5 +1,5 @@
-//! The leader can dial its followers, but they cannot dial it. Its heartbeats still arrive, so the
-//! followers must keep serving requests and renewing leases.
+//! Tests a network in which the leader can dial its followers, but they cannot dial it. Its
+//! heartbeats still arrive, so the followers must keep serving requests and renewing leases.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ const TTL_S: i64 = 3;
 /// A third of the TTL, the interval at which clients renew a lease.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Connections to the leader are refused.
+/// Tests that followers keep serving while their connections to the leader are refused.
 pub async fn rejected() {
     let name = "a leader that rejects connections";
     despite_stalls(async || followers_serve(name, Cut::Rejected).await).await;
 }
 
-/// Connections to the leader are silently dropped.
+/// Tests that followers keep serving while their connections to the leader are silently dropped.
 pub async fn silent() {
     let name = "a leader that cannot be dialled";
     despite_stalls(async || followers_serve(name, Cut::Dialled).await).await;

@@ -63,7 +63,7 @@ const INSIDE: &str = "NETWORK_INSIDE";
 /// The `unshare` arguments to try: the first set needs root, the second uses a user namespace.
 const UNSHARE: [&[&str]; 2] = [&["--net", "--"], &["--user", "--map-root-user", "--net", "--"]];
 
-/// A script that fails where a member's networks cannot be created.
+/// A script that checks whether this host can create the network interfaces that a member needs.
 const TRIAL: &str = "ip link set lo up && ip link add v0 type veth peer name v1 \
     && ip link add v2 type vxlan id 1 remote 127.0.0.1 dstport 4789 \
     && unshare --net nsenter --net=/proc/self/ns/net true";

@@ -57,7 +57,8 @@ impl Namespaces {
         Self { wire, sites, _holders: holders }
     }
 
-    /// Gives a member the MTU of Ethernet. One large packet would fill the queue of a thin link.
+    /// Lowers a member's MTU to that of Ethernet. Otherwise one large packet would fill the queue
+    /// of a low-bandwidth link.
     pub fn use_small_packets(&self, id: u64) {
         let site = &self.sites[usize::try_from(id).expect("a small id") - 1];
         ip(site.namespace.as_ref(), &["link", "set", "dev", "peers0", "mtu", "1500"]);

@@ -275,7 +275,7 @@ async fn votes(client: &Client, id: u64) -> bool {
     list.is_ok_and(|list| list.members.iter().any(|member| member.id == id && !member.is_learner))
 }
 
-/// Asks one member after the other until `id` is no member any more.
+/// Asks the members in turn to remove member `id`, until it has been removed.
 async fn remove(clients: Vec<Client>, id: u64) {
     let first: Vec<Client> =
         clients.into_iter().filter(|client| client.id <= FIRST_MEMBERS).collect();

@@ -1,4 +1,4 @@
-//! Three voters in one site, and two replicas in another.
+//! Tests a cluster with three voters in one site and two replicas in another.
 
 use std::time::{Duration, Instant};
 

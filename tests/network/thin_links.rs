@@ -1,4 +1,5 @@
-//! Transfers over 1 Mbit/s with a round trip of 200 ms, with default settings.
+//! Tests snapshot and log transfers on a 1 Mbit/s link with a 200 ms round trip, using default
+//! settings.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ const NEW: u64 = 4;
 
 const TRANSFER_MAX: Duration = Duration::from_mins(5);
 
-/// A cluster that holds `values` values of 500 kB, and goes on writing. The leader keeps 4 MiB of
-/// its log.
+/// Starts a cluster, stores the given number of 500 kB values, and keeps writing in a background
+/// task. The leader retains 4 MiB of its log.
 async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinHandle<()>) {
     let way =
         Way { delay: Duration::from_millis(100), bytes_per_s: Some(125_000), ..Way::default() };

@@ -79,7 +79,8 @@ struct State {
     count: u64,
 }
 
-/// A delayed packet, ordered so that the earliest is the greatest.
+/// A delayed packet. The ordering is reversed, so that a max-heap yields the packet that is due
+/// first.
 #[derive(PartialEq, Eq)]
 struct DelayedPacket {
     due: Instant,

@@ -146,7 +146,7 @@ fn a_damaged_snapshot_file_is_refused() {
 }
 
 #[test]
-fn arbitrary_directory_files_cause_no_panic() {
+fn opening_a_data_directory_does_not_panic_on_arbitrary_file_contents() {
     let names = targets::DIRECTORY.names();
     let files = names.iter().enumerate().map(|(place, name)| {
         let mut bytes = vec![u8::try_from(place).expect("few files")];
@@ -157,7 +157,7 @@ fn arbitrary_directory_files_cause_no_panic() {
 }
 
 #[test]
-fn arbitrary_checksummed_records_cause_no_panic() {
+fn wal_replay_does_not_panic_on_arbitrary_records_with_valid_checksums() {
     // Use the bodies of the segment's record groups as the valid inputs.
     let content = content_of(&targets::last_segment());
     let starts: Vec<usize> =
@@ -255,7 +255,7 @@ fn arbitrary_client_request_causes_no_panic() {
 }
 
 #[test]
-fn arbitrary_environment_causes_no_panic() {
+fn config_parser_does_not_panic_on_arbitrary_environment_variables() {
     let all = raft_node::config::VARIABLES;
     let lines = all.iter().map(|variable| format!("{}={}\n", variable.name, variable.default));
     let few = "RAFT_NODE_ID=2\nRAFT_PEERS=1=a:1,2=b:2\nRAFT_QUOTA_BYTES=2GiB\nRAFT_LOG=debug\n";
@@ -279,7 +279,7 @@ fn etcd_file(directory: &str, kind: &str) -> Vec<u8> {
 }
 
 #[test]
-fn arbitrary_etcd_log_is_refused_or_replayed_in_order() {
+fn damaged_etcd_log_is_never_replayed_out_of_order() {
     let fixtures = [(".", 0), ("3.4/refused-learner", 0), ("3.5.16/promoted", 3)];
     let valid = fixtures.into_iter().chain([("3.5.16/voided", 25)]).map(|(directory, applied)| {
         targets::etcd_files(applied, &etcd_file(directory, "snap"), &etcd_file(directory, "wal"))
@@ -303,14 +303,14 @@ fn tampered_certificate_is_refused() {
 }
 
 #[test]
-fn arbitrary_token_causes_no_panic() {
+fn jwt_parser_does_not_panic_on_arbitrary_bytes() {
     let claims =
         r#"{"username":"ann","revision":7.0,"exp":9999999999,"nbf":1,"iat":1.5,"aud":["a"]}"#;
     fuzz(&[claims.into()], targets::token);
 }
 
 #[test]
-fn arbitrary_tls_files_and_first_record_cause_no_panic() {
+fn tls_parsers_do_not_panic_on_arbitrary_files_or_handshake_bytes() {
     let ca = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/pki/files/ca.pem");
     let config = raft_node::net::tls::client_config(ca.as_ref(), None).expect("a CA");
     let client = rustls::ClientConnection::new(config, "node".try_into().expect("a name"));
@@ -329,7 +329,7 @@ fn arbitrary_tls_files_and_first_record_cause_no_panic() {
 }
 
 #[test]
-fn archive_segment_round_trips_or_is_refused() {
+fn archive_decoder_accepts_only_segments_that_survive_a_round_trip() {
     let link: &[u8] = b"\x0d\x0a\x06\x08\x07\x10\x02\x18\x05\x15abcd";
     let record: &[u8] = b"\x0d\x08\x02\x10\x06\x18\x09\x20\x01\x2a\x03put";
     let valid = [link, record, record].concat();

@@ -45,7 +45,7 @@ const OPTIONS: Options = Options {
     large_sync_bytes: 512,
 };
 
-/// A member's directory, with some history in it.
+/// A sample data directory with a snapshot and some log entries.
 pub static DIRECTORY: LazyLock<SimDisk> = LazyLock::new(make_directory);
 
 /// The entries in the log of [`DIRECTORY`].
@@ -124,7 +124,7 @@ pub fn replayed(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     file.write_at(content, 0).expect("a healthy disk");
     drop(file);
     let (mut dir, entries) = reopen(&disk).ok()?;
-    // An accepted log must take further writes, and open again.
+    // A log that opened successfully must also accept a new entry, and open again afterwards.
     let hard_state = dir.wal.hard_state();
     let index = dir.wal.last().index.next();
     let term = hard_state.term.max(dir.wal.last().term);
@@ -481,8 +481,8 @@ pub fn tls_input(bytes: &[u8]) {
     }
 }
 
-/// Uses arbitrary bytes as a JSON Web Token, which must be refused, and as the claims of a signed
-/// one.
+/// Checks that arbitrary bytes are refused as a JSON Web Token. Also feeds them to the parser as
+/// the claims of a correctly signed token.
 pub fn token(bytes: &[u8]) {
     static TOKENS: LazyLock<[Tokens; 2]> = LazyLock::new(|| {
         [("HS256", CA), ("ES256", include_bytes!("../fixtures/pki/files/plain-old.key"))].map(

@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn use_of_a_compatibility_alias_is_reported() {
+    fn lint_reports_an_import_through_a_backward_compatibility_alias() {
         for (path, text) in [
             ("src/node/a.rs", "use super::recovery::load;"),
             ("src/a.rs", "#[cfg(test)] mod tests { use crate::node::{Error, recovery}; }"),
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn current_paths_and_paths_within_test_crates_are_accepted() {
+    fn alias_lint_accepts_imports_that_use_no_compatibility_alias() {
         assert_eq!(count("src/a.rs", "use crate::node::{Error, replay};"), 0);
         assert_eq!(count("tests/a.rs", "use crate::node::recovery;"), 0);
     }

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn time_randomness_and_disk_are_banned_from_the_pure_modules() {
+    fn lint_reports_clock_randomness_or_disk_use_in_deterministic_modules() {
         for text in [
             "use tokio::sync::mpsc;",
             "use std::{fmt, fs};",
@@ -81,13 +81,13 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_strings_may_contain_banned_names() {
+    fn lint_allows_banned_identifiers_in_comments_and_strings() {
         let text = "//! Knows no tokio.\nuse std::time::Duration; const A: &str = \"HashMap\";";
         assert_eq!(count("src/raft/node.rs", text), 0);
     }
 
     #[test]
-    fn test_modules_may_use_banned_names() {
+    fn lint_allows_banned_identifiers_in_test_modules() {
         assert_eq!(count("src/raft/node.rs", "#[cfg(test)] mod t { use std::fs; }"), 0);
         let declared = [
             ("src/raft/mod.rs", "#[cfg(test)] mod testing;"),

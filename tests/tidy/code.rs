@@ -260,20 +260,20 @@ mod tests {
     }
 
     #[test]
-    fn use_trees_are_expanded() {
+    fn source_parser_expands_a_nested_use_statement_into_full_paths() {
         let source = "use crate::{a, b::{self, c as d, e::*}}; use ::tokio; pub use x;";
         let expected = ["crate::a", "crate::b", "crate::b::c", "crate::b::e::*", "tokio", "x"];
         assert_eq!(paths(source), expected);
     }
 
     #[test]
-    fn paths_in_types_expressions_and_macros_are_found() {
+    fn source_parser_collects_paths_from_types_expressions_and_macros() {
         let source = "fn f(_: a::B<c::D>) { e.g(); m!(\"h::i\", j::k(l::M), n.o()); }";
         assert_eq!(paths(source), ["a::B", "c::D", "::g", "e", "m", "j::k", "l::M", "n", "::o"]);
     }
 
     #[test]
-    fn super_is_resolved_relative_to_inline_modules() {
+    fn source_parser_resolves_super_relative_to_the_enclosing_inline_module() {
         let source = "use super::x; mod inner { use super::y; use super::super::super::kv::z; }";
         let file = File::new("src/raft/log.rs", source);
         let absolute = |path: &Path| Some(path.absolute(&file)?.join("::"));

@@ -14,8 +14,8 @@ type Modules<'a> = BTreeMap<Vec<String>, (&'a File, Code)>;
 /// The files that each file uses.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// The most re-exports to follow. Without a limit, one such as `pub use inspect::inspect` could
-/// loop.
+/// The maximum length of a chain of re-exports to follow. Without a limit, `pub use
+/// inspect::inspect` could cause an endless loop.
 const REEXPORTS_MAX: usize = 8;
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn every_import_in_a_cycle_is_reported() {
+    fn lint_reports_every_import_that_is_part_of_a_cycle() {
         assert_eq!(count("use super::b::B;"), 2);
         for text in ["use super::a::A;", "use super::A;", "fn f() { crate::m::a::g() }"] {
             assert_eq!(count(text), 3, "{text}");
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn acyclic_imports_are_accepted() {
+    fn lint_accepts_imports_that_form_no_cycle() {
         for text in ["", "use super::Root;", "#[cfg(test)] mod tests { use crate::m::a::A; }"] {
             assert_eq!(count(text), 0, "{text}");
         }

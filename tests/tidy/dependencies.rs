@@ -17,7 +17,7 @@ const COMMON: [&str; 3] = ["testpoints", "os::sync", "version"];
 const RAFT_TYPES: &[&str] = &["raft::types", "raft::Role"];
 /// Requests to change the membership, and their errors.
 const RAFT_CHANGES: &[&str] = &["raft::membership::change"];
-/// The requests that a node takes, and its replies.
+/// The modules that define the requests to a node and its replies.
 const NODE_HANDLE: &[&str] = &[
     "node::client::handle",
     "node::clock",
@@ -144,7 +144,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Whether a module that may use the path `allowed` may therefore also use `target`.
+/// Whether a permission to import the path `allowed` also covers the path `target`.
 fn includes(allowed: &str, target: &[String], library: &[(&File, Code)]) -> bool {
     let allowed: Vec<String> = allowed.split("::").map(str::to_owned).collect();
     let shared = allowed.iter().zip(target).take_while(|(a, b)| a == b).count();
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn allowed_dependencies_pass() {
+    fn lint_accepts_imports_that_the_module_dependency_rules_allow() {
         assert_eq!(findings("src/storage/wal.rs", "use crate::raft::types::Term;"), [""; 0]);
         assert_eq!(
             findings("src/storage/wal.rs", "use crate::raft; type T = raft::Term;"),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn forbidden_dependency_is_found() {
+    fn lint_reports_an_import_that_the_module_dependency_rules_forbid() {
         for text in [
             "use crate::kv;",
             "use crate::{raft::types, kv::Command};",
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn import_outside_the_allowed_part_of_a_module_is_reported() {
+    fn lint_reports_an_import_from_a_forbidden_submodule_however_it_is_written() {
         for text in [
             "use crate::raft::RaftNode;",
             "use crate::raft::node::RaftNode;",
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn submodule_dependency_list_overrides_that_of_its_parent() {
+    fn dependency_lint_prefers_the_rules_of_a_submodule_to_those_of_its_parent() {
         assert_eq!(findings("src/app/tasks/a.rs", "use crate::app::run;").len(), 1);
         assert_eq!(findings("src/api/gateway/a.rs", "use crate::kv;").len(), 1);
         assert_eq!(findings("src/api/a.rs", "use crate::kv;"), [""; 0]);
     }
 
     #[test]
-    fn a_new_module_must_be_listed() {
+    fn lint_reports_a_module_that_is_missing_from_the_dependency_rules() {
         assert_eq!(findings("src/attic.rs", "").len(), 1);
     }
 }

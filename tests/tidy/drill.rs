@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cycles_and_imports_between_parts_are_reported() {
+    fn lint_reports_cyclic_or_cross_component_imports_in_raft_drill() {
         for (text, count) in [
             ("use crate::shared::grpc;", 0),
             ("use crate::drills::probe;", 1),

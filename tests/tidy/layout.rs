@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_found() {
+    fn lint_reports_a_line_over_the_column_limit() {
         assert_eq!(count(columns, &"é".repeat(100)), 0);
         assert_eq!(count(columns, &"é".repeat(101)), 1);
         assert_eq!(count(columns, &format!("//! | {} |", "x".repeat(100))), 0);
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn long_files_are_found() {
+    fn lint_reports_a_file_with_too_many_lines() {
         assert_eq!(count(lines, &"x\n".repeat(600)), 0);
         assert_eq!(count(lines, &"x\n".repeat(601)), 1);
     }
 
     #[test]
-    fn oversized_folders_and_misplaced_module_files_are_reported() {
+    fn lint_reports_oversized_folders_and_misplaced_module_files() {
         let count = |paths: &[String]| {
             let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "")).collect();
             folders(&Tree::of(&files)).len()
@@ -154,13 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn ignored_test_is_reported_unless_it_names_a_required_tool() {
+    fn lint_reports_an_ignored_test_that_names_no_required_tool() {
         assert_eq!(count(ignored_tests, "  #[ignore = \"needs etcd\"]"), 0);
         assert_eq!(count(ignored_tests, "#[ignore]\n  #[ignore = \"slow\"]"), 2);
     }
 
     #[test]
-    fn tests_that_no_harness_runs_are_found() {
+    fn lint_reports_a_test_attribute_in_a_suite_with_a_custom_harness() {
         let manifest = "[[test]]\npath = \"a/main.rs\"\nharness = false\n\
                         [[test]]\npath = \"b/main.rs\"";
         let count = |path| {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_without_documentation_are_found() {
+    fn lint_reports_a_module_without_a_doc_comment() {
         assert_eq!(count(head, "//! Why.\nuse x;"), 0);
         for text in ["", "use x;", "//!\nuse x;", "// why\n//! late"] {
             assert_eq!(count(head, text), 1, "{text:?}");
@@ -178,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn pipe_readers_that_exit_early_are_found() {
+    fn lint_reports_a_shell_pipeline_whose_reader_exits_early() {
         assert_eq!(count(pipes, "etcd --version | sed -n 1p\nhead -n 1 file"), 0);
         assert_eq!(count(pipes, "etcd --version | head -n 1"), 1);
         assert_eq!(count(pipes, "members | awk '$1 == 2 { print; exit }'"), 1);
     }
 
     #[test]
-    fn cargo_target_without_a_path_is_reported() {
+    fn lint_reports_a_cargo_target_without_an_explicit_path() {
         assert_eq!(count(targets, "[[bench]]\nname = \"a\"\npath = \"b\"\n[lib]\nname = \"c\""), 0);
         assert_eq!(count(targets, "[[bench]]\nname = \"a\"\n[lib]\npath = \"b\""), 1);
         assert_eq!(count(targets, "[lib]\n[[test]]\nname = \"a\""), 1);

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_links_pass() {
+    fn lint_accepts_valid_markdown_links() {
         for text in [
             "[a](wal.md) and ![b](./wal.md#the-log \"title\")",
             "[a](wal.md#the-log-1) [b](wal.md#open-and-close-twice)",
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_links_are_found() {
+    fn lint_reports_a_broken_markdown_link() {
         for text in [
             "<a id=\"old\"></a>\n[a](#older)",
             "[a](nothing.md)",

@@ -90,13 +90,13 @@ fn modules_begin_with_documentation() {
 }
 
 #[test]
-fn cargo_targets_name_their_paths() {
+fn every_cargo_target_has_an_explicit_path() {
     let findings = for_each(&Tree::read(), |file| file.path == "Cargo.toml", layout::targets);
     report("the image builds from the manifest and src alone", &findings);
 }
 
 #[test]
-fn scripts_read_pipes_to_their_end() {
+fn shell_scripts_have_no_pipeline_whose_reader_exits_early() {
     let is_strict = |file: &File| file.text.starts_with("#!") && file.text.contains("pipefail");
     let findings = for_each(&Tree::read(), is_strict, layout::pipes);
     report("pipes in scripts with `pipefail`", &findings);
@@ -109,19 +109,19 @@ fn links_of_the_docs_resolve() {
 }
 
 #[test]
-fn variables_match_the_docs() {
+fn docs_name_exactly_the_environment_variables_that_the_code_defines() {
     let tree = Tree::read();
     report("RAFT_* variables", &variables::check(&tree));
 }
 
 #[test]
-fn versions_match_the_manifest() {
+fn versions_in_the_dockerfile_and_readme_match_cargo_toml() {
     let tree = Tree::read();
     report("versions stated outside Cargo.toml", &versions::check(&tree));
 }
 
 #[test]
-fn folders_have_few_files_and_use_mod_rs() {
+fn source_folders_obey_the_file_count_limit_and_the_mod_rs_convention() {
     report("folders", &layout::folders(&Tree::read()));
 }
 
@@ -137,16 +137,16 @@ fn suites_with_their_own_harness_have_no_test_attributes() {
 }
 
 #[test]
-fn every_suite_belongs_to_one_stage() {
+fn every_test_suite_runs_in_exactly_one_ci_stage() {
     report("suites and stages (CONTRIBUTING.md)", &tiers::suites_have_one_stage(&Tree::read()));
 }
 
 #[test]
-fn quick_tier_has_few_process_tests() {
+fn default_cargo_test_run_has_few_tests_that_start_processes() {
     report("the quick tier (CONTRIBUTING.md)", &tiers::quick_tier_is_small(&Tree::read()));
 }
 
 #[test]
-fn timed_tests_are_in_serial_suites() {
+fn timing_sensitive_tests_are_only_in_suites_that_run_serially() {
     report("tests that need the machine alone", &tiers::timed_tests_are_serial(&Tree::read()));
 }

@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn spawn_outside_the_allowed_files_is_reported() {
+    fn lint_reports_a_task_or_thread_spawned_outside_the_allowed_files() {
         for text in [
             "fn f() { tokio::spawn(g()); }",
             "fn f() { std::thread::Builder::new().name(n).spawn(g) }",
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn word_spawn_is_allowed_in_comments_arguments_and_tests() {
+    fn spawn_lint_ignores_comments_function_arguments_and_test_code() {
         for text in [
             "//! never calls tokio::spawn(x)\nfn spawn(a: u8) {}",
             "fn f(spawn: Spawn) { spawn(name, work) }",

@@ -144,7 +144,7 @@ mod tests {
         ("Cargo.toml", "\n[[test]]\nname = \"slow\"\npath = \"tests/slow/main.rs\"\ntest = false");
 
     #[test]
-    fn test_suite_must_belong_to_exactly_one_ci_stage() {
+    fn lint_requires_each_test_suite_to_run_in_exactly_one_ci_stage() {
         let count = |first, second| {
             let files = [SLOW, (".ci/stages/a", first), (".ci/stages/b", second)];
             suites_have_one_stage(&Tree::of(&files)).len()
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_suites_run_by_default() {
+    fn lint_allows_only_the_quick_suites_in_the_default_cargo_test_run() {
         let count = |path, stage| {
             suites_have_one_stage(&Tree::of(&[(path, ""), (".ci/stages/a", stage)])).len()
         };
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn quick_tier_limits_the_number_of_tests_that_start_processes() {
+    fn lint_reports_too_many_tests_that_start_processes_in_the_quick_suites() {
         let count = |path, text: &str| quick_tier_is_small(&Tree::of(&[(path, text)])).len();
         let tests = |count| "#[tokio::test]\n".repeat(count);
         assert_eq!(count("tests/smoke/main.rs", &tests(PROCESS_TESTS_MAX)), 0);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn timing_sensitive_test_in_a_parallel_suite_is_reported() {
+    fn lint_reports_a_timing_sensitive_test_in_a_parallel_suite() {
         let count = |manifest: &str| {
             let files = [("Cargo.toml", manifest), ("tests/slow/a.rs", "despite_stalls(test)")];
             timed_tests_are_serial(&Tree::of(&files)).len()

@@ -101,7 +101,7 @@ impl Tree {
         self.files.iter().find(|file| file.path == path)
     }
 
-    /// Whether `path` is a file or the folder of one.
+    /// Whether the tree has a file at `path`, or any file in a folder at `path`.
     pub fn holds(&self, path: &str) -> bool {
         let folder = format!("{}/", path.trim_end_matches('/'));
         self.files.iter().any(|file| file.path == path || file.path.starts_with(&folder))

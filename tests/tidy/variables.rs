@@ -72,19 +72,19 @@ mod tests {
     }
 
     #[test]
-    fn known_and_documented_variables_pass() {
+    fn lint_accepts_environment_variables_that_are_defined_and_documented() {
         assert_eq!(findings("RAFT_A, `RAFT_B_MS`, RAFT_TLS_*, RAFT_", "RAFT_A: 1"), [""; 0]);
     }
 
     #[test]
-    fn unknown_or_undocumented_variable_is_found() {
+    fn lint_reports_an_unknown_or_undocumented_environment_variable() {
         assert_eq!(findings("RAFT_A RAFT_B_MS", "RAFT_B: 1"), ["RAFT_B is not known"]);
         assert_eq!(findings("RAFT_A", ""), ["RAFT_B_MS is not documented"]);
         assert_eq!(findings("RAFT_A RAFT_B_MS RAFT_COMMENTED", "").len(), 1);
     }
 
     #[test]
-    fn missing_file_of_variable_definitions_is_reported() {
+    fn lint_fails_when_the_file_that_defines_the_environment_variables_is_missing() {
         assert_eq!(check(&Tree::of(&[("README.md", "")])).len(), 1);
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::tree::{Finding, Tree};
 
-/// Each repetition of a version: its key in the manifest, the file that repeats it, and the text
-/// that precedes it there.
+/// The places that repeat a version from `Cargo.toml`. Each tuple holds the key in `Cargo.toml`,
+/// the other file, and the text before the version in that file.
 const STATED: [(&str, &str, &str); 3] = [
     ("version", "Dockerfile", "ARG VERSION="),
     ("rust-version", "Dockerfile", "ARG RUST_IMAGE=rust:"),
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn version_mismatch_is_found() {
+    fn lint_reports_a_version_that_differs_from_cargo_toml() {
         let dockerfile = "ARG RUST_IMAGE=rust:1.95-slim\nARG VERSION=1.2.3";
         assert_eq!(count(dockerfile, "needs Rust 1.95"), 0);
         assert_eq!(count("ARG RUST_IMAGE=rust:1.94\nARG VERSION=1.2.2", "Rust 1.95"), 2);

@@ -152,7 +152,7 @@ async fn watching(client: &mut Client, first: i64, last: i64) {
     }
 }
 
-/// Elections, members and maintenance.
+/// Checks the election, membership and maintenance services.
 async fn other_services(client: &mut Client, members: usize) -> Result<(), Error> {
     let lease = client.lease_grant(30, None).await?.id();
     let won = client.campaign("office", "one", lease).await?;

@@ -1,4 +1,4 @@
-//! A compose override moves a member to another address under load.
+//! Tests moving a member to another address under load, with a compose override file.
 
 use harness::compose::containers::Containers;
 use harness::compose::traffic::Traffic;

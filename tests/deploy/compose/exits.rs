@@ -1,4 +1,4 @@
-//! If a member exits with an error that a restart cannot fix, docker stops restarting it. The
+//! Tests that docker stops restarting a member that exits with a permanent error, and that the
 //! member starts again once the cause is corrected. The module `manual` tests exit code 0.
 
 use harness::compose::containers::{Containers, name};

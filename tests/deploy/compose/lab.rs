@@ -1,4 +1,4 @@
-//! The profile `lab`: a whole cluster and its proxy in one container of the image.
+//! Tests the compose profile `lab`, which runs a whole cluster and its proxy in one container.
 
 use harness::compose::containers::Containers;
 use harness::compose::docker::compose;

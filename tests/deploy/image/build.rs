@@ -1,4 +1,4 @@
-//! The compose file must build its image once, and never pull it from a registry.
+//! Tests that the compose file builds its image once, and never pulls it from a registry.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;

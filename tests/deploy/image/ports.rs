@@ -1,4 +1,4 @@
-//! The variables that move the published ports.
+//! Tests the environment variables that change which host ports the containers publish.
 
 use std::net::TcpListener;
 

@@ -1,4 +1,4 @@
-//! A new cluster: its members, their restricted containers, and the service
+//! Tests a newly started cluster: its members, their restricted containers, and the service
 //! `proto.NodeRegistration`.
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The commands of the README's quick start, with the output that it shows.
+//! Tests that the commands of the README's quick start print the output that the README shows.
 
 use std::path::Path;
 use std::process::Command;

@@ -8,7 +8,7 @@ use serde_json::json;
 /// Three value sizes: just within the request limit, just over it, and over the gRPC message limit.
 const VALUE_BYTES: [usize; 3] = [1_572_000, 1_572_864, 2_200_000];
 
-/// As many operations as a transaction may have, and one more.
+/// Two transaction sizes: the maximum number of operations, and one above the maximum.
 const TXN_OPS: [usize; 2] = [128, 129];
 
 /// All requests, each with its path.

@@ -1,4 +1,4 @@
-//! Random requests. They share a few keys and leases, so that they affect each other.
+//! Generates random requests. They use only a few keys and leases, so that they affect each other.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

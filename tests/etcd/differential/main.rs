@@ -23,7 +23,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-/// Both servers, which have been sent the same requests so far.
+/// An etcd server and a raft-node member that receive the same requests.
 struct Pair {
     _etcd: Etcd,
     _cluster: Cluster,
@@ -42,7 +42,8 @@ impl Pair {
         Self { _etcd: etcd, _cluster: cluster, theirs, ours, sent: Vec::new() }
     }
 
-    /// Sends a request to both. Returns etcd's response, and any difference that is not allowed.
+    /// Sends a request to etcd and to raft-node. Returns etcd's response, and any unexpected
+    /// difference between the two responses.
     async fn ask(&mut self, path: &str, body: &str) -> (Answer, Option<Difference>) {
         self.sent.push((path.to_owned(), body.to_owned()));
         let etcd_answer = self.theirs.post(path, body).await;
@@ -51,7 +52,7 @@ impl Pair {
         (etcd_answer, difference)
     }
 
-    /// Like `ask`, but fails the test on a difference.
+    /// Sends a request to etcd and to raft-node, and fails the test if their responses differ.
     async fn send(&mut self, path: &str, body: &str) -> Answer {
         let (etcd_answer, difference) = self.ask(path, body).await;
         if let Some(difference) = difference {
@@ -86,14 +87,14 @@ const REQUESTS: usize = 1500;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn generated_requests_match_etcd() {
+async fn random_requests_get_the_same_responses_as_from_etcd() {
     random(1, REQUESTS).await;
 }
 
-/// `just differential 7 20000` sets another seed, and more requests.
+/// Takes its seed and number of requests from the developer, as in `just differential 7 20000`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn requests_of_chosen_seed_match_etcd() {
+async fn random_requests_from_a_custom_seed_get_the_same_responses_as_from_etcd() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<usize>().expect("a number"));
     let seed = number("DIFFERENTIAL_SEED").unwrap_or(2);
     random(seed as u64, number("DIFFERENTIAL_REQUESTS").unwrap_or(REQUESTS)).await;
@@ -101,7 +102,7 @@ async fn requests_of_chosen_seed_match_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn auth_requests_match_etcd() {
+async fn auth_requests_get_the_same_responses_as_from_etcd() {
     let mut pair = Pair::start().await;
     users::compare(&mut pair, StdRng::seed_from_u64(3), 700).await;
 }
@@ -109,7 +110,7 @@ async fn auth_requests_match_etcd() {
 /// Requests that no client library would send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn malformed_and_borderline_requests_match_etcd() {
+async fn malformed_and_borderline_requests_get_the_same_responses_as_from_etcd() {
     let mut pair = Pair::start().await;
     let mut differences = Vec::new();
     for (path, body) in borderline::requests() {

@@ -83,7 +83,7 @@ impl Host {
         self.process = Some(Process::spawn_logged(&mut command, &self.log_file).expect("starts"));
     }
 
-    /// Whether it was started, and not killed or stopped since.
+    /// Whether this host's process was started, and has not been killed or stopped since.
     pub fn is_started(&self) -> bool {
         self.process.is_some()
     }

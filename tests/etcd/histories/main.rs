@@ -121,18 +121,18 @@ fn older(release: &str) -> PathBuf {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.4"]
-async fn import_equals_etcd_3_4() {
+async fn import_preserves_the_state_written_by_etcd_3_4() {
     run(&older("3.4"), 0..2).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5.16"]
-async fn import_equals_etcd_3_5_16() {
+async fn import_preserves_the_state_written_by_etcd_3_5_16() {
     run(&older("3.5.16"), 14..16).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn import_equals_newest_etcd() {
+async fn import_preserves_the_state_written_by_the_newest_etcd_release() {
     run(&harness::etcd::binary(), 30..32).await;
 }

@@ -9,7 +9,8 @@ use crate::requests::{Request, plain_put};
 use crate::{Fallible, ensure, until};
 
 impl Cluster {
-    /// Sends `request` until `effect` returns `Some` for the member list.
+    /// Retries the membership change `request` until the callback `effect` finds its result in the
+    /// member list.
     async fn change<T>(
         &self,
         request: Request,

@@ -154,10 +154,9 @@ async fn etcds_state(cluster: &mut Cluster, importer: usize, plan: &Plan) -> Fal
     let members = cluster.with_data();
     for at in members {
         cluster.hosts[at].data_dir = copy_of(&cluster.hosts[at]);
-        // Make the member whose data was imported campaign first, by giving the others a long
-        // election timeout. This matters because the next leader's log decides which unacknowledged
-        // writes survive. If that member lacks a committed entry, it still loses the election, and
-        // the comparison fails.
+        // Give the other members a long election timeout, so that `importer` becomes the leader.
+        // The leader's log decides which unacknowledged writes survive. This hides no bug: if
+        // `importer` lacks a committed entry, it loses the election and the comparison fails.
         let long_timeout = ["--election-timeout=12000", "--initial-election-tick-advance=false"];
         let timing = if plan.ending.is_open() && at != importer { &long_timeout[..] } else { &[] };
         cluster.start_member(at, &[&["--pre-vote"][..], timing].concat());

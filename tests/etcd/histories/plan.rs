@@ -53,7 +53,8 @@ pub enum Ending {
     Partitioned,
     /// Right after [`Step::Snapshot`].
     AfterSnapshot,
-    /// One voter is down already, and has missed requests and a change of members.
+    /// etcd is stopped while one voter is already down, and has missed requests and a membership
+    /// change.
     Lagging,
     Idle,
     Sigterm,
@@ -92,9 +93,9 @@ const LATER_STEPS: [Step; 7] = [
 pub enum Return {
     /// `kill -9` right after a request, before the members have recorded that it is committed.
     Killed,
-    /// Like `Killed`, and a former leader is down with writes that it could not commit.
+    /// Like `Killed`, but a former leader is already down, with uncommitted writes in its log.
     Diverged,
-    /// Like `Killed`, and a voter is down and has missed requests.
+    /// Like `Killed`, but one voter is already down and has missed requests.
     Lagging,
     Sigterm,
     Backup,

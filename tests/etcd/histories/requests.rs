@@ -1,5 +1,5 @@
-//! Random requests. They share few keys, leases, users and roles, so that etcd rejects many of them
-//! after it has written them to its log.
+//! Generates random requests. They use only a few keys, leases, users and roles, so they often
+//! conflict. As a result, etcd's log holds many requests that etcd then rejected.
 
 use bytes::Bytes;
 use raft_node::proto::authpb;
@@ -149,7 +149,8 @@ impl Generator<'_> {
         (key.into(), end.into())
     }
 
-    /// A random put. Only with `extras` may it attach a lease or ask for the previous value.
+    /// Generates a random put. If `extras` is true, the put may also attach a lease or ask for the
+    /// previous value.
     fn put(&mut self, extras: bool) -> pb::PutRequest {
         let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
         let number: u32 = self.rng.random_range(100..1000);

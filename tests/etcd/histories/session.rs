@@ -131,7 +131,7 @@ impl Session {
         }
     }
 
-    /// All keys at `revision`; 0 is the present.
+    /// Reads all keys at `revision`. Revision 0 means the current revision.
     pub async fn keys(&self, revision: i64) -> Result<pb::RangeResponse, Status> {
         call!(self, KvClient::range, pb::RangeRequest { revision, ..all_keys() })
     }

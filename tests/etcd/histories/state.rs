@@ -1,4 +1,4 @@
-//! All that a client can learn about the data of a member, as lines to compare.
+//! Reads all client-visible data of a member as lines of text, so that two members can be compared.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ fn describe(kv: &mvccpb::KeyValue) -> String {
     format!("{key:?} at {mod_revision}: {value}, from {create_revision}, v{version}, lease {lease}")
 }
 
-/// The keys at the oldest revision, each change since, and the present keys.
+/// Describes the store as lines of text: the keys at the oldest revision, each later change, and
+/// the current keys.
 async fn store(root: &Session, has_history: bool) -> Fallible<Vec<String>> {
     let present = root.keys(0).await?;
     let pb::ResponseHeader { cluster_id, revision, .. } = present.header.ok_or("no header")?;

@@ -71,7 +71,7 @@ const fn is_regression(now: u64, before: u64) -> bool {
 
 const _: () = assert!(is_regression(1051, 1000) && !is_regression(1050, 1000));
 
-/// Instructions of one operation in `program`.
+/// Measures how many CPU instructions `program` needs for one operation of the workload `name`.
 fn count(program: &Path, name: &str) -> Result<u64, String> {
     let (few, many) = (instructions(program, name, FEW)?, instructions(program, name, MANY)?);
     Ok((many - few) / (MANY - FEW))

@@ -73,7 +73,8 @@ fn unread_responses() -> Vec<u8> {
     [frames::window(0), large_reads(100)].concat()
 }
 
-/// Reads of a large value with wide windows, so that the responses fill the socket.
+/// Builds requests for a large value. The flow-control windows are large, so the responses fill the
+/// socket buffer.
 fn responses_in_the_socket() -> Vec<u8> {
     let widen = frame(frames::WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
     [frames::window(1 << 30), widen, large_reads(3)].concat()
@@ -108,12 +109,13 @@ fn large_reads(count: u32) -> Vec<u8> {
     (0..count).flat_map(read).collect()
 }
 
-/// Bytes that are not a valid TLS record, so that the server closes the connection after its hello.
+/// Returns an invalid TLS record, which makes the server close the connection after it has sent its
+/// `ServerHello`.
 fn no_record(_: u32) -> Vec<u8> {
     vec![0; 1 << 14]
 }
 
-/// No flood; also the defaults for the other attacks.
+/// The baseline, which sends nothing. The other attacks take their default fields from it.
 pub const NONE: Attack = Attack {
     name: "none",
     at_peer_port: false,
@@ -169,7 +171,8 @@ pub const AT_CLIENT_PORT: [Attack; 10] = [
     Attack { name: "connections that fail at once", connections: 8, opening: misplaced, ..NONE },
 ];
 
-/// Floods that fill the buffers of connections, which only the memory limit bounds.
+/// Floods that fill connection buffers. Nothing but the member's overall memory limit bounds these
+/// buffers.
 pub const OF_BUFFERS: [Attack; 2] = [
     Attack {
         name: "unread requests",

@@ -26,7 +26,8 @@ const GROWTH_BYTES_MAX: u64 = 1 << 30;
 
 /// Maximum memory that a member keeps after a flood: buffers, and pages that the allocator holds.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
-/// How many more descriptors a member may hold after a flood, for new connections to its peers.
+/// How far a member's number of open file descriptors may have grown after a flood. The margin
+/// allows for new peer connections.
 const DESCRIPTORS_LEFT: usize = 8;
 
 /// The timeout for releasing a flood's resources. It is long, because the member first drains its

@@ -140,7 +140,7 @@ async fn overflow_log(client: &Client, bytes: u64) {
     }
 }
 
-/// Waits until `follower` has applied everything that the member of `client` has.
+/// Waits until `follower` has caught up with the member that `client` is connected to.
 pub async fn catch_up(cluster: &mut Cluster, follower: u64, client: &Client) {
     let goal = client.status().await.expect("a status").raft_applied_index;
     within(TIMEOUT, "the follower to catch up", async || {
@@ -177,7 +177,7 @@ async fn beside_floods(shape: Shape, addr: &str, log: &Path, work: impl Future<O
             // Wait a fixed time. With the reduced quota, the floods may never fill the memory.
             tokio::time::sleep(FLOODED_FOR).await;
         } else {
-            // Poll the log file, because the flooded client port may not answer.
+            // Poll the log file, because the flooded client port might not answer.
             within(TIMEOUT, "the floods to fill the memory", async || {
                 let log = fs::read_to_string(log).map_err(|why| why.to_string())?;
                 log.contains("near its memory limit").then_some(()).ok_or(log)
@@ -193,7 +193,7 @@ async fn beside_floods(shape: Shape, addr: &str, log: &Path, work: impl Future<O
     });
 }
 
-/// Sends `attacks` until `meanwhile` has ended.
+/// Runs the floods in `attacks` until the future `meanwhile` completes.
 async fn beside(
     attacks: impl IntoIterator<Item = &Attack>,
     addr: &str,

@@ -1,4 +1,4 @@
-//! Heavy loads on a member, each beside an ordinary client.
+//! Tests that a member keeps serving an ordinary client under various heavy loads.
 
 use std::slice;
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ const VALUE_BYTES: usize = 1_400_000;
 /// How long the writers write.
 const WRITTEN_FOR: Duration = Duration::from_secs(5);
 
-/// The descriptor limit of each member, and a number of silent connections above it.
+/// The file descriptor limit of each member. The test opens more idle connections than this
+/// (`SILENT`).
 const DESCRIPTORS: u32 = 256;
 const SILENT: usize = 600;
 const SILENT_PEERS: usize = 300;
@@ -111,7 +112,7 @@ async fn forget_old_values(addr: &str) {
     let status = client.status().await.expect("the status");
     let revision = status.header.expect("every answer has a header").revision;
     let compaction = pb::CompactionRequest { revision, physical: false };
-    // If this compaction fails, the next round's covers it.
+    // Ignore a failure: the next round compacts these revisions too.
     client.timely(client.kv().compact(compaction)).await.ok();
 }
 

@@ -1,5 +1,5 @@
-//! A member stays within its memory limit under requests that are small but consume much memory.
-//! The limit is set as for [`full_store`](crate::full_store).
+//! Tests that a member stays within its memory limit under requests that are small but consume much
+//! memory. The limit is set as for [`full_store`](crate::full_store).
 
 use std::fs;
 
