@@ -6,7 +6,7 @@ use raft_node::raft::{
     Role, SnapshotMeta,
 };
 
-/// The members, of which the first leads.
+/// An in-memory Raft cluster whose first node is the leader.
 pub struct Cluster {
     /// The nodes, in the order of their ids.
     pub nodes: Vec<RaftNode>,
