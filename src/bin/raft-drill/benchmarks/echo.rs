@@ -70,7 +70,7 @@ mod tests {
     use crate::shared::grpc;
 
     #[tokio::test]
-    async fn response_echoes_request() {
+    async fn echo_server_responds_with_the_body_of_the_request() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = listener.local_addr().expect("its address").to_string();
         tokio::spawn(accept(listener));

@@ -341,7 +341,7 @@ async fn run_client(
 struct Requests {
     put: Template,
     get: Template,
-    /// The number of keys from which the first (or only) key of a request is chosen.
+    /// Each request starts at a random key whose index is below this number.
     first_keys: u64,
     read_percent: u64,
     read_bytes_min: usize,
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn request_template_replaces_only_the_key() {
+    fn benchmark_requests_built_from_one_template_differ_only_in_their_key() {
         let key = bulk::key(PREFIX, 0);
         let put = |key| PutRequest { key, value: Noise(1).bytes(256), ..Default::default() };
         let template = Template::new(&grpc::encode_frame(&put(key.clone())), &key);
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn each_client_runs_on_exactly_one_thread() {
+    fn load_generator_assigns_each_client_to_exactly_one_thread() {
         for (threads, total) in [(1, 64), (2, 3), (3, 256), (4, 1)] {
             let shares = (0..threads).map(|thread| share(total, threads, thread));
             assert_eq!(shares.sum::<u32>(), total);

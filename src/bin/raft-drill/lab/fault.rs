@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_names_of_the_other_drills_are_accepted() {
+    fn lab_and_game_day_accept_the_fault_names_of_the_failover_drill() {
         let shared = control::Fault::value_variants().iter();
         for fault in shared.filter(|fault| **fault != control::Fault::SlowDisk) {
             for name in fault.to_possible_value().unwrap().get_name_and_aliases() {
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_transfer_accepts_both_names_and_is_output_as_hand_over() {
+    fn transfer_leadership_fault_is_serialised_under_the_name_hand_over() {
         for name in ["hand-over", "transfer-leadership"] {
             assert_eq!(Kind::from_str(name, false), Ok(Kind::TransferLeadership));
             let request: Request = serde_json::from_value(json!({"kind": name})).unwrap();
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn target_in_json_is_a_name_or_a_number() {
+    fn fault_request_in_json_accepts_a_name_or_a_number_as_its_target() {
         let target = |json| serde_json::from_value::<Request>(json).unwrap().target;
         assert_eq!(target(json!({"kind": "cut-off", "target": 2})).as_deref(), Some("2"));
         assert_eq!(target(json!({"kind": "kill", "target": "node2"})).as_deref(), Some("node2"));
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_add_up_and_a_silent_member_passes_no_bytes() {
+    fn proxy_delay_is_the_sum_of_all_active_delay_faults() {
         let late = Fault::sample(Kind::ClientDelay, None, 0, 1);
         let active = [late.clone(), late, Fault::sample(Kind::Silent, Some(1), 0, 1)];
         assert_eq!(passage(&active, Hop::Request(0), 3), Some(Duration::from_millis(200)));

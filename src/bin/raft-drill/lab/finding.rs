@@ -68,7 +68,7 @@ impl Rule {
         self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 
-    /// How many faults it takes to prove the finding.
+    /// The number of faults that a run needs to prove a violation of this rule.
     pub fn faults_needed(self) -> usize {
         if self == Self::WatchesPiledUp { RISES_PROVED } else { 1 }
     }

@@ -140,9 +140,9 @@ pub enum Answer {
 #[derive(Clone, Debug)]
 pub struct Period {
     pub answer: Answer,
-    /// When the first probe started and finished.
+    /// The start and end time of the first probe in this period.
     pub first: Range<Ms>,
-    /// When the last probe started and finished.
+    /// The start and end time of the last probe in this period.
     pub last: Range<Ms>,
     /// The last answer as text for reports, such as "gave no answer". It is printed after `--ready`
     /// or `--leads`.
@@ -174,8 +174,9 @@ impl Answers {
         self.usual_time = Some(took.max(self.usual_time.unwrap_or_default() / 2));
     }
 
-    /// If a successful probe that ran during `time` was late, returns the part of `time` that
-    /// exceeds its usual duration.
+    /// Returns the period to count as a delay if a successful probe was unusually slow. `time` is
+    /// the period in which the probe ran. The result is that period, shortened by the probe's usual
+    /// duration.
     pub fn delay(&self, time: &Range<Ms>) -> Option<Range<Ms>> {
         let usual = self.usual_time?;
         (time.end > time.start + 2 * usual + LATE_BY).then(|| time.start..time.end - usual)

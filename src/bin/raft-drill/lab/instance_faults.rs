@@ -24,7 +24,7 @@ const AFTER_GOAL_IF_DEAD: Ms = 500;
 pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
     let is_played_by_proxy = matches!(kind, Kind::CutOff | Kind::LoseRequest);
     match roster {
-        Roster::Whole => Some("faults of instances need --instances"),
+        Roster::Whole => Some("faults that target application instances need --instances"),
         Roster::Declared | Roster::Discovered if !is_played_by_proxy => {
             Some("the lab has not started the instances: use `lab run --instances N -- COMMAND`")
         }
@@ -139,8 +139,9 @@ impl<'s> Strike<'s> {
         self.survivors = all.into_iter().filter(goes_on).map(|process| process.program).collect();
     }
 
-    /// Waits until the instance's leases have expired. If the instance was the leader, waits
-    /// instead until a successor leads, for at most the recovery timeout `limit` after the expiry.
+    /// Waits until the fault has had its intended effect. For a standby instance, that is the
+    /// expiry of its leases. For the leading instance, it is that a successor leads. The wait for a
+    /// successor times out `limit` after the leases expire.
     pub async fn reach_goal(&self, limit: Ms) {
         let (stage, began) = (self.stage, self.stage.now());
         let unseen_lease = if self.awaits_successor { probes::UNSEEN_LEASE } else { AFTER_GOAL };
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_counts_as_replaced_only_after_one_of_its_leases_ends() {
+    fn application_failover_counts_as_complete_only_after_the_old_leader_loses_a_lease() {
         let stage = Stage::new(3, 0, true);
         let mut leading = Instance::default();
         leading.begin_life(0);
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn standby_is_the_next_running_instance_in_line() {
+    fn standby_target_resolves_to_the_first_running_instance_that_waits_for_the_lock() {
         let mut record = Record { instances: vec![Instance::default(); 4], ..Record::default() };
         record.instances[..3].iter_mut().for_each(|instance| instance.begin_life(0));
         let [leader, second, third, dead] = [0, 1, 2, 3].map(InstanceId::from_index);

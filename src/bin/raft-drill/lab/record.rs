@@ -80,7 +80,7 @@ pub struct Record {
     /// Why the record is incomplete, if it is. The run is then inconclusive.
     pub blind_spot: Option<&'static str>,
     pub bytes: usize,
-    /// When the faults were over, or the run was cut short; 0 until then.
+    /// The time at which the run ended, normally or early. It is 0 while the run is in progress.
     pub end: Ms,
 }
 
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_gets_its_declared_instance_number_or_a_free_one() {
+    fn lab_assigns_a_free_instance_number_to_a_client_that_declares_none() {
         let numbers = |roster, declared: usize| {
             let instances = vec![Instance::default(); declared];
             let mut record = Record { roster, instances, ..Record::default() };
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_probe_counts_as_downtime_only_if_slower_than_usual() {
+    fn successful_readiness_probe_counts_as_downtime_when_it_is_unusually_slow() {
         let downtime = |usual: Ms, question| {
             let mut record = Record { instances: vec![Instance::default()], ..Record::default() };
             let ask = |record: &mut Record, time| {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn record_drops_calls_beyond_its_size_limit() {
+    fn lab_stops_recording_calls_when_its_recording_reaches_the_memory_limit() {
         let mut record = Record { bytes: BYTES_MAX - 1000, ..Record::default() };
         record.add_call(Call::default());
         assert_eq!((record.calls.len(), record.blind_spot), (1, None));

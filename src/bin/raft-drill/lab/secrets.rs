@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_secrets_are_redacted() {
+    fn redaction_replaces_registered_secrets_and_leaves_other_text_unchanged() {
         let mut secrets = Secrets::default();
         for secret in ["token.12", "token.123", "a"] {
             secrets.add(secret);

@@ -305,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_with_a_foreign_host_or_origin_are_refused() {
+    fn lab_server_refuses_a_request_whose_host_or_origin_header_names_another_site() {
         for (host, origin, is_allowed) in [
             ("127.0.0.1:2378", None, true),
             ("[::1]:2378", None, true),
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn every_imported_module_is_served() {
+    fn lab_server_serves_every_javascript_module_that_its_page_imports() {
         let lines = FILES.iter().flat_map(|(_, content)| content.lines());
         let imports = lines.filter(|line| !line.contains("@import"));
         let paths: Vec<&str> = imports.filter_map(|line| line.split(" from \"").nth(1)).collect();

@@ -158,7 +158,7 @@ impl Setup {
             Some(ports) => reserve(ports),
             None if matches!(mode, Mode::Run { has_command: true, .. }) => reserve(Ports::Free),
             None => reserve(Ports::Usual).or_else(|why| {
-                output::progress(&format!("{why}; the lab takes free ports"));
+                output::progress(&format!("{why}; the lab uses other, free ports instead"));
                 reserve(Ports::Free)
             }),
         }

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bash_parses_a_quoted_word_to_the_original() {
+    fn shell_quoted_argument_reaches_a_bash_command_unchanged() {
         assert_eq!(quoted("--set=A=/b,c:1"), "--set=A=/b,c:1");
         for word in ["", "a b", "it's $HOME `id` \\", "two\nlines", "\u{1b}[2J\t", "ä*"] {
             let script = format!("printf %s {}", quoted(word));

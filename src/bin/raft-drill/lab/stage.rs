@@ -15,7 +15,8 @@ pub struct Stage {
     /// Whether this is `lab run`. It uses longer timeouts, because it runs unattended and possibly
     /// on a busy CI runner.
     pub is_scheduled: bool,
-    /// Each instance's host name. Empty unless a probe URL has a different host per instance.
+    /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
+    /// empty.
     pub hosts: Vec<String>,
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether the proxy accepts connections for each member.

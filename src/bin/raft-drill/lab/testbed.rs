@@ -32,9 +32,9 @@ const SETTLE_WITHIN: Duration = Duration::from_mins(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// The total timeout for one of the lab's own requests, including retries.
 const ASK_WITHIN: Duration = Duration::from_secs(20);
-/// During this last part of an outage, the proxy accepts and closes connections like a load
-/// balancer, instead of refusing them. The lab cannot record refused connections, so it would
-/// otherwise miss a retry storm.
+/// For this long at the end of an outage, the proxy accepts connections and closes them at once,
+/// like a load balancer. This makes a retry storm visible: the lab can record accepted connections,
+/// but not refused ones.
 const TURNING_AWAY: Ms = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A key that the lab puts and deletes before it compacts, so that the compacted revision is ahead
@@ -103,8 +103,8 @@ impl Testbed {
         if !is_etcd && !survey::is_serving_within(link, "ready", BUSY_DEADLINE).await.ok()? {
             return None;
         }
-        // Skip the read on raft-node without `--login`: it would fail if the user has enabled
-        // authentication.
+        // Also test the member with a read if it is etcd, or if the lab has a login. Otherwise skip
+        // the read, which would fail if the user has enabled authentication.
         if is_etcd || self.passwords.is_some() {
             monitor::read(link, BUSY_DEADLINE).await.ok()?;
         }
@@ -206,7 +206,10 @@ impl Testbed {
             (self.resolve(target, kind).await?, None)
         };
         if member.is_none() && kind.needs_member() {
-            return Err(format!("{name} needs one member; `outage` and `lose-quorum` hit all"));
+            return Err(format!(
+                "{name} needs one member as its target; to affect all members, use `outage` or \
+                 `lose-quorum`"
+            ));
         }
         if member.is_some() && kind.is_global() {
             return Err(format!("{name} concerns all members, and takes no target"));
@@ -372,7 +375,7 @@ impl Testbed {
         timeout(self.member_timeout(), all).await.ok();
     }
 
-    /// The clients' leases that end during `fault`, if nobody renews them.
+    /// The clients' leases that would expire during `fault` if they were not renewed.
     fn expiring_leases(&self, fault: &Fault) -> BTreeSet<i64> {
         let duration_s = ((fault.to - fault.from) / 1000).cast_signed();
         let record = self.stage.record();
@@ -470,7 +473,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pinned_call_count_includes_only_recent_calls_of_clients_that_use_one_member() {
+    fn pinned_fault_target_counts_only_recent_calls_of_clients_that_never_switch_members() {
         let calls = |client: &'static str, members: [usize; 2], ended: Ms| {
             (0..10).map(move |n| Call {
                 client: client.into(),

@@ -85,7 +85,7 @@ impl Method {
         }
     }
 
-    /// Whether the call waits in the queue of a lock, and so may rightly take any time.
+    /// Whether the call waits in the queue of a lock, so that a long duration is normal.
     pub fn queues(self) -> bool {
         matches!(self, Self::Lock | Self::Campaign)
     }
@@ -167,7 +167,7 @@ impl Call {
         self.write.filter(|_| matches!(self.ending, Ending::Answered | Ending::ReplyLost))
     }
 
-    /// The write, if it was applied without a comparison, and to a key without a lease.
+    /// Returns the call's write if it was applied, was unconditional, and attached no lease.
     pub fn plain_write(&self) -> Option<Write> {
         self.applied_write().filter(|write| !write.is_guarded && self.lease == 0)
     }

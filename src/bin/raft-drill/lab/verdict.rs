@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn outcome_accounts_for_an_incomplete_run_or_a_busy_host() {
+    fn lab_run_does_not_pass_when_it_is_incomplete_or_the_host_is_overloaded() {
         check_outcomes(&[
             ("a short schedule", |r| r.course.planned = 2, [Inconclusive; 2], "1 of 2 faults"),
             (
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_just_after_the_lab_creates_a_key_is_inconclusive() {
+    fn run_is_inconclusive_when_the_application_crashes_just_after_the_lab_creates_a_key() {
         for (invented, crash, outcome) in
             [(true, 10_500, Inconclusive), (true, 40_500, Failed), (false, 10_500, Failed)]
         {
@@ -342,14 +342,14 @@ mod tests {
     }
 
     #[test]
-    fn short_run_with_a_failing_client_is_reported_as_unrecovered() {
+    fn verdict_says_that_the_run_was_too_short_when_a_client_had_no_time_to_recover() {
         let mut record = Record { end: 14_000, ..busy() };
         die(&mut record);
         assert_eq!(decide(&record, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
     }
 
     #[test]
-    fn strict_run_passes_only_if_its_finding_is_tolerated() {
+    fn warning_fails_a_strict_lab_run_unless_its_rule_is_tolerated() {
         let mut record = busy();
         repeat_events(&mut record);
         let outcome = |rule| {
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_with_no_relevant_traffic_are_listed_as_untested() {
+    fn verdict_lists_a_rule_as_untested_when_no_client_traffic_exercised_it() {
         let tested = |record: &Record| {
             let verdict = decide(record, &Standard::default());
             let rules = Rule::value_variants().iter().copied();

@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_or_empty_frame_is_rejected() {
+    fn grpc_client_rejects_a_truncated_or_empty_frame() {
         let frame = encode_frame(&"abc".to_owned());
         assert_eq!(unframe(frame.clone()).unwrap().len(), frame.len() - FRAME_HEAD_BYTES);
         assert!(unframe(frame.slice(..frame.len() - 1)).is_err());

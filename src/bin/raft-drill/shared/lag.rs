@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lag_that_overlaps_the_window_counts() {
+    fn lag_meter_ignores_scheduling_delays_outside_the_queried_time_range() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let late = [(at(100), Duration::from_millis(50)), (at(300), Duration::from_millis(20))];
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn blocked_runtime_is_measured_as_lag() {
+    async fn lag_meter_records_a_delay_when_the_async_runtime_is_blocked() {
         let meter = LagMeter::start();
         let start = Instant::now();
         tokio::task::yield_now().await;

@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn median_handles_empty_odd_and_even_input() {
+    fn median_is_the_middle_value_or_the_mean_of_the_two_middle_values() {
         assert!(median(&[]).is_nan());
         assert!((median(&[3.0, 1.0, 2.0]) - 2.0).abs() < f64::EPSILON);
         assert!((median(&[4.0, 1.0, 2.0, 3.0]) - 2.5).abs() < f64::EPSILON);

@@ -28,7 +28,7 @@ pub fn progress(text: &str) {
     let _closed_pipe_is_fine = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// The interval of progress lines on a terminal, and in a file.
+/// The interval between progress lines on a terminal. `ELSEWHERE` applies to files and pipes.
 const ON_TERMINAL: Duration = Duration::from_secs(1);
 const ELSEWHERE: Duration = Duration::from_secs(10);
 

@@ -58,7 +58,7 @@ pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), 
         "{when}no write was acknowledged for {gap_ms:.1} ms; at most {max_ms} ms are allowed"
     );
     if own_lag_ms >= excess_ms {
-        let with_lag = format!("{why}, and this tool itself was late by {own_lag_ms:.1} ms");
+        let with_lag = format!("{why}, and the host stalled raft-drill for {own_lag_ms:.1} ms");
         return Err(RunError::Inconclusive(with_lag));
     }
     Err(RunError::Failed(why))
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_write_gap_is_inconclusive_only_if_scheduling_lag_explains_it() {
+    fn long_write_outage_makes_a_drill_inconclusive_only_if_scheduling_lag_explains_it() {
         assert_eq!(gap("", 40.0, 90.0, 50), Ok(()));
         let code = |gap_ms, lag_ms| gap("", gap_ms, lag_ms, 50).map_err(|why| why.exit_code());
         assert_eq!(code(90.0, 10.0), Err(1));

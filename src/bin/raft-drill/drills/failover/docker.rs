@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_network_is_found_by_name() {
+    fn docker_network_is_recognised_as_the_peer_network_when_its_name_ends_in_peers() {
         assert!(is_peer_network("raft-node_peers"));
         assert!(is_peer_network("peers"));
         assert!(!is_peer_network("raft-node_clients"));

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn io_cgroup_is_found_in_v1_and_v2() {
+    fn io_cgroup_of_a_container_is_parsed_from_both_cgroup_v1_and_v2_listings() {
         let first = "9:name=systemd:/docker/a\n7:blkio,cpu:/docker/a\n0::/docker/b";
         assert_eq!(disk_group(first), Some(("/docker/a", Version::One)));
         let second = "0::/system.slice/docker-a.scope\n";

@@ -81,7 +81,7 @@ impl Round {
         }
         let lag_ms = self.own_lag_ms;
         Err(RunError::Inconclusive(format!(
-            "{why}, and this tool itself was late by {lag_ms:.1} ms"
+            "{why}, and the host stalled raft-drill for {lag_ms:.1} ms"
         )))
     }
 
@@ -105,7 +105,7 @@ impl Round {
     }
 }
 
-/// All rounds, and the read-back after them.
+/// The result of a drill: all rounds, and the final check that reads all writes back.
 #[derive(Clone, Debug, Serialize)]
 pub struct DrillReport {
     /// The fault that each round injected into the leader.
@@ -188,7 +188,8 @@ impl DrillReport {
 pub struct GapLimits {
     /// The limit during the fault.
     pub fault_ms: Option<u64>,
-    /// The limit from the end of the fault to the end of the round.
+    /// The longest allowed interruption of writes between the end of the fault and the end of the
+    /// round.
     pub return_ms: Option<u64>,
 }
 
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_fails_on_each_violation() {
+    fn drill_fails_on_any_consistency_violation_or_an_election_caused_by_a_rejoin() {
         assert_eq!(report().verdict(GapLimits::default()), Ok(()));
         let breaks: [fn(&mut DrillReport); 7] = [
             |report| report.rounds[0].lost = 1,
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn write_gaps_during_and_after_the_fault_have_separate_limits() {
+    fn drill_fails_when_writes_pause_too_long_during_or_after_the_fault() {
         let limits = |fault_ms, return_ms| GapLimits { fault_ms, return_ms };
         assert_eq!(report().verdict(limits(Some(40), Some(8))), Ok(()));
         assert!(
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_host_makes_run_inconclusive_but_hides_no_violation() {
+    fn lost_write_fails_the_drill_even_when_the_host_was_overloaded() {
         let mut busy = report();
         busy.rounds[0].own_lag_ms = 120.0;
         busy.rounds[0].election_on_return = true;

@@ -25,7 +25,7 @@ pub struct Injection {
     pub settle: Duration,
 }
 
-/// The members and times of one round.
+/// Which members one round of a drill involved, and when each of its phases happened.
 pub struct Trace {
     /// The leader that had the fault.
     pub member: usize,
@@ -139,7 +139,7 @@ pub enum StepError {
     Failed(String),
 }
 
-/// Stops the work when the process is interrupted.
+/// Runs the future `work`, and cancels it if the process is interrupted.
 pub async fn interruptible<T>(
     work: impl Future<Output = Result<T, String>>,
 ) -> Result<T, StepError> {

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volume_blocks_a_join_only_if_it_holds_data() {
+    fn docker_volume_size_is_none_when_the_volume_is_empty_or_missing() {
         let volumes = r#"[{"Name":"p_node4","Size":"0B"},{"Name":"p_node5","Size":"12kB"}]"#;
         assert_eq!(size_in(volumes, "p_node4"), Ok(None));
         assert_eq!(size_in(volumes, "p_node5"), Ok(Some("12kB".to_owned())));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_on_all_addresses_is_reached_on_loopback() {
+    fn docker_port_published_on_a_wildcard_address_is_dialled_on_loopback() {
         assert_eq!(reachable("127.0.0.1:2379"), "127.0.0.1:2379");
         assert_eq!(reachable("0.0.0.0:2379"), "127.0.0.1:2379");
         assert_eq!(reachable("[::]:2379"), "127.0.0.1:2379");

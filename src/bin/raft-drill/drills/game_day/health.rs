@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn health_counts_as_correct_from_the_moment_all_members_report_correctly() {
+    fn health_timeline_returns_the_time_since_which_all_members_report_the_expected_state() {
         use Health::{Leads, Ready, Silent};
         let correct_since = |changes: &[(u64, usize, Health)], faulty| {
             let (start, timeline) = timeline_of(changes);

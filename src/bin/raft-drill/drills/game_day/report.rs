@@ -65,9 +65,10 @@ pub struct StepReport {
 pub struct Figures {
     /// A one-sentence description.
     pub what: String,
-    /// The start, in seconds into the run.
+    /// The start of the step, in seconds into the run.
     pub from_s: f64,
-    /// The end, in seconds into the run. It includes the settle time after the recovery.
+    /// The end of the step, in seconds into the run. The step includes the observation period after
+    /// the recovery.
     pub to_s: f64,
     /// The longest time without an acknowledged write at any member.
     pub gap_ms: f64,
@@ -160,7 +161,9 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
         if impact.own_lag < HEALTH_TIMEOUT / 2 {
             Outcome::Failed(why.clone())
         } else {
-            Outcome::Inconclusive(format!("{why}, and this tool itself was late by {lag_ms:.1} ms"))
+            Outcome::Inconclusive(format!(
+                "{why}, and the host stalled raft-drill for {lag_ms:.1} ms"
+            ))
         }
     } else {
         let gap = verdict::gap("", figures.gap_ms, figures.own_lag_ms, gap_max_ms);

@@ -30,7 +30,7 @@ const PEER_PORT: u16 = 5001;
 /// gRPC's code for a member that is removed already.
 const NOT_FOUND: i32 = 5;
 
-const NONE_JOINED: &str = "this step needs a machine that has joined";
+const NONE_JOINED: &str = "this step needs a machine that has joined in an earlier step";
 
 /// A cluster under load, and the state of the game day.
 pub struct Runner {

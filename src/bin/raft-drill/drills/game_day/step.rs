@@ -45,7 +45,7 @@ pub enum Action {
     Change(Change),
 }
 
-/// A planned change, or one that a lost machine makes necessary.
+/// A change of the cluster that is either planned, or needed because a machine was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// See [`Step::Restart`].
@@ -63,12 +63,13 @@ pub enum Change {
 /// Maximum write gap of a leadership transfer on a quiet machine. The transfer takes a fraction of
 /// this limit, but a starting container takes CPU time from the members.
 const LEADERSHIP_TRANSFER_MS: u64 = 150;
-/// Maximum write gap if the followers detect the failure by a broken connection.
+/// The longest allowed interruption of writes if the followers detect the leader's failure by a
+/// broken connection.
 const CONNECTION_BROKEN_MS: u64 = 250;
-/// Maximum write gap if the failure is detected by a timeout.
+/// The longest allowed interruption of writes if the leader's failure is detected by a timeout.
 const TIMED_OUT_MS: u64 = 600;
-/// Maximum write gap if the leader can send but not receive. Its followers time out only after it
-/// has stepped down.
+/// The longest allowed interruption of writes if the leader can send but not receive. Its followers
+/// time out only after it has stepped down.
 const STEPPED_DOWN_MS: u64 = 1200;
 
 impl Step {

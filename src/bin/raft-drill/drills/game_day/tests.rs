@@ -48,7 +48,7 @@ fn report(steps: Vec<StepReport>) -> GameDayReport {
 }
 
 #[test]
-fn step_fails_on_lost_write_stale_read_wrong_health_or_long_gap() {
+fn game_day_step_fails_on_a_lost_write_stale_read_wrong_health_or_long_write_outage() {
     let sound = judged(|_| {});
     assert_eq!(sound.outcome, Outcome::Passed);
     let health_ms = sound.figures.and_then(|figures| figures.health_ms);
@@ -108,7 +108,7 @@ fn report_page_is_self_contained_and_escapes_text() {
 }
 
 #[test]
-fn latencies_are_computed_per_interval() {
+fn game_day_report_computes_write_latencies_for_each_time_interval() {
     let start = Instant::now();
     let ack = |at_ms, latency_ms| Ack {
         at: start + Duration::from_millis(at_ms),

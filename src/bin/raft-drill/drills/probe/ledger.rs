@@ -285,9 +285,11 @@ impl Ledger {
         self.acks.iter().rev().find(|ack| ack.id.member == member).map(|ack| ack.at)
     }
 
-    /// The key and revision of each acknowledged write among `numbers` of `writer`.
+    /// The key and revision of each acknowledged write that was sent to the member `writer`, and
+    /// whose sequence number is in `numbers`.
     ///
-    /// Call this before the read-back begins, which need not see writes acknowledged later.
+    /// Call this before reading the keys back, because that read may miss writes that are
+    /// acknowledged later.
     pub fn acked_writes(&self, writer: usize, numbers: Range<u64>) -> BTreeMap<Bytes, i64> {
         let ids = numbers.map(|number| WriteId { member: writer, number });
         ids.filter_map(|id| Some((self.key(id), *self.revisions.get(&id)?))).collect()
@@ -382,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_write_gap_is_measured_for_the_given_window_and_member() {
+    fn longest_pause_between_writes_is_measured_within_the_given_period_and_member() {
         let (mut ledger, start, _) = three_acks();
         let at = |ms| start + Duration::from_millis(ms);
         let write = ledger.begin_write(1, at(0));
@@ -398,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn read_back_accepts_intact_data() {
+    fn consistency_check_passes_when_all_acknowledged_writes_are_read_back_unchanged() {
         let (ledger, _, found) = three_acks();
         let mut findings = Findings::default();
         ledger.judge(1, ledger.acked_writes(0, 0..3), &found, &mut findings);
@@ -407,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn read_back_finds_lost_changed_duplicated_and_unknown_writes() {
+    fn consistency_check_detects_lost_altered_duplicated_and_phantom_writes() {
         let (ledger, _, found) = three_acks();
         let judged = |found: &[KeyValue]| {
             let mut findings = Findings::default();
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn unacknowledged_write_may_be_present_or_absent() {
+    fn consistency_check_passes_whether_or_not_an_unacknowledged_write_was_stored() {
         let (mut ledger, start, mut found) = three_acks();
         let id = ledger.begin_write(0, start).id;
         ledger.write_failed(id, "no answer".to_owned());
@@ -456,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn read_must_see_last_write_acknowledged_before_it() {
+    fn read_counts_as_stale_when_it_misses_a_previously_acknowledged_write() {
         let (mut ledger, start, found) = three_acks();
         let expected = ledger.begin_read(1).unwrap();
         assert_eq!(expected.newest.revision, 4);

@@ -240,14 +240,15 @@ impl Probe {
         self.lag.worst(window)
     }
 
-    /// Marks the current point of the run.
+    /// Returns the current time and counters, as a baseline for measuring the impact of a fault.
     pub fn mark(&self) -> Mark {
         let ledger = self.shared.ledger();
         let failed = ledger.writes.iter().map(Outcomes::failures).sum();
         Mark { at: Instant::now(), sent: ledger.sent(), failed, stale: ledger.stale.count }
     }
 
-    /// The impact since the mark, including a read-back of all writes since then.
+    /// Measures the impact on clients since the point `since`. This reads back all writes that
+    /// began after that point.
     pub async fn impact_since(&self, since: &Mark) -> Result<Impact, String> {
         let now = self.mark();
         let before = since.sent.iter().copied().chain(std::iter::repeat(0));

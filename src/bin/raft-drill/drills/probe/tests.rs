@@ -1,5 +1,5 @@
-//! The probe against fake members with known defects: it must find each defect, and report nothing
-//! for a correct member.
+//! Tests the probe against fake members with known defects. It must find each defect, and report
+//! nothing for a correct member.
 
 use super::*;
 use crate::shared::fake::{self, Flaw};
@@ -53,7 +53,7 @@ async fn probed(flaw: Flaw) -> Seen {
 }
 
 #[tokio::test]
-async fn correct_member_passes() {
+async fn probe_reports_no_violation_for_a_member_without_defects() {
     let seen = probed(Flaw::None).await;
     assert!(seen.findings.clean(), "{:?}", seen.findings);
     assert!(seen.findings.checked >= 100);
@@ -62,13 +62,13 @@ async fn correct_member_passes() {
 }
 
 #[tokio::test]
-async fn lost_write_is_found() {
+async fn probe_detects_a_member_that_loses_acknowledged_writes() {
     let seen = probed(Flaw::Forgets).await;
     assert!(seen.findings.lost.count >= 10, "{:?}", seen.findings);
 }
 
 #[tokio::test]
-async fn stale_read_is_found() {
+async fn probe_detects_a_member_that_serves_stale_reads() {
     let seen = probed(Flaw::ReadsThePast).await;
     // Expect only some of the 100 reads to be stale. A read that overlaps five writes may validly
     // return the old state.
@@ -76,13 +76,13 @@ async fn stale_read_is_found() {
 }
 
 #[tokio::test]
-async fn duplicated_write_is_found() {
+async fn probe_detects_a_member_that_applies_a_write_twice() {
     let seen = probed(Flaw::WritesTwice).await;
     assert!(seen.findings.duplicated.count >= 10, "{:?}", seen.findings);
 }
 
 #[tokio::test]
-async fn refusals_are_counted_by_their_message() {
+async fn probe_counts_refused_requests_per_error_message() {
     let seen = probed(Flaw::Refuses).await;
     assert_eq!(seen.writes.ok, 0);
     let message = "etcdserver: no leader (code 14)";
@@ -90,7 +90,7 @@ async fn refusals_are_counted_by_their_message() {
 }
 
 #[tokio::test]
-async fn lost_connection_is_dialled_again() {
+async fn probe_reconnects_after_the_member_closes_the_connection() {
     let seen = probed(Flaw::HangsUp).await;
     assert!(seen.writes.ok > 2, "{:?}", seen.writes);
     let lost = ["connection lost", "not connected"];

@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn instance_behind_a_shell_shuts_down_and_its_output_is_recorded() {
+    async fn lab_records_the_shutdown_output_of_an_application_started_through_a_shell() {
         let stage = Arc::new(Stage::new(3, 0, true));
         stage.record().secrets.add("password");
         let environment = vec![("SECRET", "password".to_owned())];

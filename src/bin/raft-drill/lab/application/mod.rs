@@ -65,7 +65,8 @@ impl ApplicationArgs {
         Ok(())
     }
 
-    /// Each instance's host name. Empty unless a probe URL has a different host per instance.
+    /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
+    /// empty.
     pub fn hosts(&self) -> Vec<String> {
         let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
         let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();

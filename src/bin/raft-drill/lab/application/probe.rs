@@ -64,7 +64,8 @@ impl Probe {
         first.is_some() && first == second
     }
 
-    /// The host in the probe URL of instance `id`, or `None` unless the host differs per instance.
+    /// The host in the probe URL of instance `id`, if each instance has its own host. Otherwise
+    /// `None`.
     pub fn own_host(&self, id: InstanceId) -> Option<String> {
         let host = |id| Some(self.url(id)?.host()?.trim_matches(['[', ']']).to_owned());
         host(id).filter(|name| host(InstanceId::from_index(id.index() + 1)).as_ref() != Some(name))
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn url_probe_maps_the_http_status_to_an_answer() {
+    async fn http_status_of_a_probe_url_is_read_as_yes_no_or_no_answer() {
         let (launcher, second) = (launcher(), InstanceId::from_index(1));
         for (response, expected) in [
             ("HTTP/1.1 204 OK", Yes),
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn script_probe_maps_the_exit_code_to_an_answer() {
+    async fn exit_code_of_a_probe_script_is_read_as_yes_no_or_no_answer() {
         let launcher = launcher();
         for (script, within, expected) in [
             (r#"test "$ETCD_ENDPOINTS $LAB_INSTANCE" = "here 1""#, WITHIN, Yes),

@@ -15,7 +15,8 @@ const BUSY_FOR: Ms = 900;
 /// The longest interval between regular calls for which the lab predicts the client's next call.
 const RHYTHM_MAX: Ms = 3000;
 
-/// A client's longest wait for a success after a fault, while the cluster served.
+/// A client's longest wait for a successful call after a fault. Only time in which the cluster was
+/// available counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Recovery {
     After(Ms),

@@ -65,7 +65,7 @@ impl Case<'_> {
             quoted(&new.put.key),
             seconds(end - new.put.at)
         );
-        let doubt = (!old.is_queued).then_some("these keys may not be a lock");
+        let doubt = (!old.is_queued).then_some("these keys might not belong to a lock");
         let finding = Finding::at_call(Rule::SelfDeadlock, put, what, doubt);
         Some(Finding { at: put.ended, ..finding })
     }

@@ -1,5 +1,5 @@
-//! Which changes each client has learned of, by a watch or a read. Indexed, because a run may have
-//! many thousands of watches.
+//! Tracks which key changes each client has learned of, through a watch or a read. The data are
+//! indexed, because a run may have many thousands of watches.
 
 use super::Case;
 use crate::lab::fault::Ms;
@@ -120,7 +120,8 @@ impl<'r> Knowledge<'r> {
         })
     }
 
-    /// Whether any client had read the key at or after the revision of `change` by the time `by`.
+    /// Whether any client had seen `change`, or a later state of its key, in a read. Only reads up
+    /// to the time `by` count.
     pub fn was_read(&self, change: &Change, by: Ms) -> bool {
         self.anyone.containing(&change.key).any(|(_, observed)| observed.has(change.revision, by))
     }

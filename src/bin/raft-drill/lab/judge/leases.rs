@@ -99,7 +99,8 @@ impl Case<'_> {
                 leased_key.put.lease
             );
             let is_same = lease.calls.iter().any(|call| shape(call) == shape(put));
-            let doubt = (!is_same).then_some("the new value differs, and may be meant to stay");
+            let doubt =
+                (!is_same).then_some("the value changed, so the key may be meant to be permanent");
             Some(Finding::at_call(Rule::RegistrationUnleased, put, what, doubt))
         };
         latest.into_values().filter_map(unleased).collect()
@@ -136,9 +137,10 @@ impl Case<'_> {
         for leased_key in &leased_keys.all {
             let key = &leased_key.put.key[..];
             let Some(lease) = leased_keys.leases.get(&leased_key.put.lease) else { continue };
-            // The client is expected to put the key again if a fault interrupted its keep-alives.
-            // If the client never renewed this lease, that is expected only if it renewed an
-            // earlier lease of the same key.
+            // Decide whether the client still needs the key, and so must put it again. If the lease
+            // was being renewed, the key is needed if a fault interrupted the keep-alives. If the
+            // lease was never renewed, the key is needed if an earlier lease of that key was
+            // renewed.
             let is_wanted = if lease.is_kept() { self.is_hit(lease) } else { kept.contains(key) };
             kept.extend(lease.is_kept().then_some(key));
             let Some(end) = leased_key.end.filter(|_| leased_key.is_lost && is_wanted) else {
@@ -195,8 +197,8 @@ impl Case<'_> {
             leased_key.put.lease,
             seconds(time)
         );
-        // Credit this client with the restored keys only if it asked for a new lease. Otherwise
-        // another client put them, as happens with a lock.
+        // If other keys of the expired lease were put again, assume that this client put them only
+        // if it requested a new lease. Otherwise another client put them, as happens with a lock.
         let is_own_return = has_recovered && usage.last_grant > lease.renewed.ended;
         let doubt = is_own_return.then_some("other keys of that lease were put again");
         let doubt =
@@ -233,7 +235,7 @@ impl Case<'_> {
         let failure = attempts.iter().find(|call| self.is_disturbed(call.ended));
         let doubt = match failure {
             _ if told.is_some() => Some("the client saw the lease end, and may not need a new one"),
-            None => Some("no keep-alive was seen to fail, so the client may have let it end"),
+            None => Some("no keep-alive was seen to fail, so the lease's expiry may be intended"),
             Some(_) => None,
         };
         let at = failure.map_or(last, |call| call.ended.min(expiry));

@@ -18,8 +18,8 @@ const GRACE: Ms = 2000;
 /// How many of a lock's later holders are checked for overlap with a deposed holder. One is not
 /// enough: while keep-alives are withheld, the first successors soon lose the lock too.
 const SUCCESSORS: usize = 8;
-/// Two writers count as concurrent if they alternate more often than this, not counting changes of
-/// the lock's holder.
+/// Two writers count as concurrent if their writes alternate more than this many times.
+/// Alternations that a new lock holder explains do not count.
 const TURNS: usize = 4;
 
 /// The period during which one lease held a lock.
@@ -63,10 +63,11 @@ fn key_patterns<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>>
     writes.map(|write| key_pattern(&write.key)).collect()
 }
 
-/// For each possible lock, returns whether it is certainly a lock, and its successive holders.
+/// Finds the keys and directories that may be locks. Each result has a flag that is true for a
+/// definite lock, and the successive holders.
 ///
-/// If clients merely list a directory of leased keys, that directory is not certainly a lock. It
-/// may be a lock queue that the clients sort themselves, or just service registrations.
+/// The flag is false for a directory of leased keys that clients only list. Such a directory may be
+/// a lock queue that the clients sort themselves, or just service registrations.
 pub fn locks<'h, 'r>(
     record: &Record,
     leased_keys: &'h LeasedKeys<'r>,
@@ -127,7 +128,8 @@ impl Case<'_> {
         }
     }
 
-    /// The span after `old` has lost the lock in which its process must not write.
+    /// The period in which the former lock holder `old` must not write, because it has lost the
+    /// lock.
     fn aftermath(&self, old: &Tenure) -> Range<Ms> {
         let (client, loss) = (&old.lease.renewed.client, old.time().end);
         // For a frozen holder, start the grace period when it resumes: it cannot detect the loss
@@ -148,9 +150,9 @@ impl Case<'_> {
         let is_of = |tenure: &Tenure, write: &Call| {
             write.client == tenure.lease.renewed.client && (client != rival || tenure.uses(write))
         };
-        // Contenders with the same name may be one client. They count as two only if `new` has also
-        // called the member that received the write. A client has one connection per member, so a
-        // second connection proves a second client.
+        // Check that the old and the new lock holder are different clients. Different names prove
+        // that. With equal names, both must have called the same member on separate connections,
+        // because a single client has only one connection per member.
         let is_apart = |write: &Call| {
             let is_twin = |call: &&Call| call.member == write.member && call.sent < write.sent;
             client != rival || new.lease.calls.iter().any(is_twin)
@@ -230,7 +232,8 @@ impl Case<'_> {
                 after.len()
             );
             let has_waited = later.first().is_some_and(|new| new.leased_key.put.at + GRACE < start);
-            let doubt = (!has_waited).then_some("the other writer may not be a contender");
+            let doubt =
+                (!has_waited).then_some("the other writer might not be competing for the lock");
             (held.iter().all(|(shape, _)| *shape == holder_shape)
                 && after.len() > TURNS + holder_changes)
                 .then(|| Finding::at_call(Rule::DeposedHolder, write, what, doubt))

@@ -153,19 +153,20 @@ pub fn quoted(key: &[u8]) -> String {
     format!("\"{}{more}\"", key[..key.len().min(80)].escape_ascii())
 }
 
-/// A record with the clocks and indexes that all rules share.
+/// The input of the lab's rules: the recording of a run, with clocks and indexes derived from it.
 struct Case<'r> {
     record: &'r Record,
     /// The recovery timeout: how long a client may take to recover.
     limit: Ms,
-    /// Counts the time in which the cluster was available for all requests of all application
+    /// A clock that runs while the cluster is available for all requests of all application
     /// instances.
     served: Clock,
-    /// Counts the time in which a client can be blamed for not calling. This is `served` minus
-    /// backoffs, instance starts, and `silent` and `freeze` faults. During those faults, the proxy
-    /// may not see a client's attempts.
+    /// A clock that runs only while a client is expected to make calls. It is like the `served`
+    /// clock, but also pauses during client backoff and instance startup. It pauses during `silent`
+    /// and `freeze` faults too, because the proxy might not see a client's attempts then.
     fair: Clock,
-    /// Counts the serving time between faults, excluding backoffs and instance starts.
+    /// A clock that runs between faults while the cluster is available. It pauses during client
+    /// backoff and instance startup.
     calm: Clock,
     /// Each client's calls, ordered by send time. Successful logins are omitted, because they do
     /// not show that the client works.
@@ -273,8 +274,8 @@ impl<'r> Case<'r> {
         })
     }
 
-    /// How much time `client` had to recover between `from` and its exit. Only time in which the
-    /// client was expected to call counts (the `fair` clock).
+    /// How much time `client` had to recover, from the time `from` until it exited. Only periods in
+    /// which the client was expected to make calls count.
     fn chance_since(&self, client: &str, from: Ms) -> Ms {
         self.fair.during(from..self.exit_after(client, from))
     }
@@ -326,9 +327,9 @@ fn is_waiting(call: &Call, record: &Record) -> bool {
     call.method.queues() && call.ended >= record.end
 }
 
-/// The exit time of each client whose process was replaced by a new one. A process that exits
-/// without a replacement is omitted, so the rules still expect it to recover. Otherwise a healthy
-/// process of the same program would hide the crash.
+/// The exit time of each client whose process was replaced by a new process. A process that exited
+/// without a replacement is left out, so that the lab still expects it to recover. This keeps
+/// another healthy process of the same program from hiding the crash.
 fn exits(record: &Record) -> BTreeMap<&str, Ms> {
     // Processes are ordered by start time, so the map keeps the newest of each program.
     let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())

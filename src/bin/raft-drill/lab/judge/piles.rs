@@ -36,8 +36,9 @@ impl Case<'_> {
             if next > level {
                 match (has_failed, follows_failure) {
                     (true, _) => rises.push(window.start),
-                    // The watch count may have risen as a late effect of the previous fault. So
-                    // report only a proved finding, and no mere warning.
+                    // The client had no error during this fault, so the extra watch may be a late
+                    // effect of the previous fault. Because of this doubt, require the higher
+                    // number of rises before reporting a leak.
                     (false, true) => rises_min = RISES_PROVED,
                     (false, false) => return None,
                 }

@@ -7,7 +7,8 @@ use crate::lab::traffic::{Call, Change, Keys};
 use std::collections::BTreeMap;
 
 /// A client is assumed to have rejected a response if it quickly repeats the read at another
-/// member. "Quickly" means this many times sooner than its previous interval between reads.
+/// member. The repeat is quick if its delay is below the client's previous pause between reads
+/// divided by this factor.
 const HASTE: Ms = 4;
 
 impl Case<'_> {
@@ -87,7 +88,7 @@ impl Case<'_> {
                 read.revision,
                 seen.revision
             );
-            let doubt = Some("the client may not mind a stale read");
+            let doubt = Some("stale reads may be acceptable to this client");
             findings.push(Finding::at_call(Rule::ReadWentBack, read, what, doubt));
         }
         findings

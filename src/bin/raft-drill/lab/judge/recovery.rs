@@ -66,7 +66,7 @@ pub(super) fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
 }
 
 impl Case<'_> {
-    /// Whether a client that was active before an outage may still sleep through its backoff.
+    /// Whether a client that was active before an outage may still be waiting in its retry backoff.
     fn backs_off(&self, fault: &Fault) -> bool {
         backoff_end(fault).is_some_and(|end| self.record.end < end)
             && self.calls.iter().any(|(client, calls)| {

@@ -27,7 +27,8 @@ struct Silence<'r> {
 }
 
 impl<'r> Case<'r> {
-    /// The longest pause that the client has made between two calls by its own choice.
+    /// The client's longest pause between two calls, ignoring pauses that a fault or a failed call
+    /// caused.
     fn own_pause(&self, calls: &[&Call]) -> Option<Ms> {
         let is_forced = |call: &Call, until: Ms| {
             self.record.faults.iter().any(|fault| {
@@ -114,8 +115,8 @@ impl<'r> Case<'r> {
         );
         let finding =
             Finding { at: time.start, ..Finding::at_call(Rule::Stalled, last, what, None) };
-        // The next call counts as a retry only if it follows the fault's end within the longest
-        // plausible backoff, which is the fault's duration.
+        // Treat the client's next call as a retry only if it was sent soon after the fault ended.
+        // The allowed delay equals the fault's duration, which is the longest plausible backoff.
         let has_returned = next.is_some_and(|next| next.sent <= 2 * fault.to - fault.from);
         (has_returned && is_harmed && length > self.limit).then_some(finding)
     }

@@ -10,7 +10,8 @@ use std::ops::Range;
 /// A client counts as using a member if it called that member within this time before a fault.
 const RECENT: Ms = 10_000;
 
-/// Counts of the situations that the rules check.
+/// Counts how often each situation that the lab's rules check, such as a broken watch, occurred in
+/// a run.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// Calls since the first fault, excluding keep-alives, watches, `Lock` and `Campaign`.
@@ -53,7 +54,7 @@ impl Tally {
                 (self.watches_resumed, "no watch on changing keys was resumed")
             }
             Rule::WatchStranded => {
-                (self.watches_cut_off, "no watch was at a member that was cut off for long")
+                (self.watches_cut_off, "no watch was open on a member during a long partition")
             }
             Rule::LeaseLost | Rule::KeepAliveStopped => {
                 (self.leases_kept, "no lease was kept alive")
@@ -97,8 +98,8 @@ impl Case<'_> {
         })
     }
 
-    /// The reason why `fault` affected no client during `window`, if it is known to have affected
-    /// none.
+    /// Explains why `fault` affected no client during `window`. Returns `None` if it may have
+    /// affected a client.
     fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
         let (mut calls, mut watches) = (self.record.calls.iter(), self.record.watches.iter());
         let (is_met, why) = match fault.kind {

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn span_operations_match_bitset_operations() {
+    fn set_operations_on_time_spans_give_the_same_results_as_on_bitsets() {
         let of_bits = |bits: u64| -> Times {
             (0..6).rev().filter(|at| bits >> at & 1 == 1).map(|at| at..at + 1).collect()
         };

@@ -9,13 +9,15 @@ use crate::lab::instance::{Answer, Answers, Instance, InstanceId, Roster};
 use crate::lab::record::{Process, Record};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The traffic is steady once nothing new has appeared for this long.
+/// The application's traffic counts as steady once no new watch or key pattern has appeared for
+/// this long.
 const QUIET: Ms = 3000;
 /// New watches and new key patterns postpone the first fault, but at most until this long after the
 /// client's start.
 const GROWTH_MAX: Ms = 10_000;
-/// The longest wait for steady traffic. It starts when the last instance is first served, or
-/// without instances when the first client connects.
+/// The longest time that the lab waits for steady traffic before the first fault. The wait starts
+/// once every application instance has made a successful call. In a run without instances, it
+/// starts when the first client connects.
 const STEADY_WITHIN: Ms = 30_000;
 /// How long to wait for the other instances once the first is ready. In some applications, standbys
 /// never become ready.

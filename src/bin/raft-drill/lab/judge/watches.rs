@@ -129,9 +129,9 @@ impl<'r> Series<'_, 'r> {
         })
     }
 
-    /// Picks the change to report: the first of `missed` that no client had read by the time `by`.
-    /// If clients had read them all, returns the first change, and a reason to downgrade the
-    /// finding to a warning.
+    /// Picks which missed change to report. Prefers the first change that no client had read up to
+    /// the time `by`. If every change was read by some client, returns the first change with a
+    /// reason to only warn.
     fn worst(
         &self,
         missed: impl Iterator<Item = &'r Change>,
@@ -143,8 +143,9 @@ impl<'r> Series<'_, 'r> {
         Some(unread.map_or((first, Some(READ_BY_OTHERS)), |change| (change, None)))
     }
 
-    /// Whether `watch` waits for the key of another contender, in an election that `--leads`
-    /// judges. The probe shows any harm, so such a watch needs no warning.
+    /// Whether `watch` waits for a rival's key in a leader election that the `--leads` probe
+    /// monitors. Such a watch needs no warning, because the probe detects a failed election
+    /// directly.
     fn is_for_election(&self, watch: &Watch) -> bool {
         self.case.record.course.asks_leads
             && watch.keys.end.is_empty()
@@ -271,9 +272,9 @@ impl<'r> Series<'_, 'r> {
         // Give the client one recovery timeout after resuming to catch up by reading the keys.
         let by = case.served.after(next.requested, case.limit).filter(|by| *by < self.exit)?;
         let is_own = |change: &Change| self.own_writes.contains(&(&*watch.client, change.revision));
-        // No change is missed if the new watch starts right after the revision at which any client
-        // read the key. One component may list the keys, and another watch them. Keys that are
-        // polled anyway are exempt from this, because there the revisions match by chance.
+        // Accept the list-then-watch pattern: some client reads the key, and the new watch starts
+        // at the next revision. Reader and watcher may be different components. A key that was also
+        // polled during the old watch does not qualify, because its revisions may match by chance.
         let was_listed_for_watch = |key: &[u8]| {
             next.names_revision
                 && knowledge.was_read_at(key, next.first - 1, watch.ended)
@@ -290,7 +291,7 @@ impl<'r> Series<'_, 'r> {
         let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));
         let may_be_other = is_new || !is_interrupted && (!is_quiet || is_own(change));
         let is_unproved = loops && !(knows_position && is_interrupted);
-        let doubt = doubt.or(is_unproved.then_some("the client may not need every single change"));
+        let doubt = doubt.or(is_unproved.then_some("the client might not need every change"));
         let doubt = doubt.or(may_be_other.then_some("the second watch may have another purpose"));
         Some(finding(Rule::EventsSkipped, watch, watch.ended, what, doubt))
     }
@@ -378,7 +379,7 @@ impl<'r> Series<'_, 'r> {
             seconds(time)
         );
         let is_old = |change: &Change| case.served.during(change.at..to) > case.limit / 2;
-        // Ignore the events that the watch delivered only after it was stranded.
+        // Ignore the events that the watch delivered after its wait at the faulty member had ended.
         let early = watch.delivered.iter().copied().take_while(|(_, at)| *at < to).collect();
         let until_then = Watch { delivered: early, ..(*watch).clone() };
         let doubt = match self.worst(self.missed(&until_then, to.saturating_sub(1), is_old), to) {

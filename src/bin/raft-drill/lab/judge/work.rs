@@ -248,8 +248,9 @@ impl<'r> Case<'r> {
         self.clings(&stuck).then(|| self.served.during(stuck[0].sent..end))
     }
 
-    /// Whether `work` survived the fault blamed for `gap`: it continued after the fault began, and
-    /// no call failed from then to `until`.
+    /// Whether the fault can be ruled out as the cause of the interruption `gap`. That is so if the
+    /// regular work continued after the fault began, and no call failed from then up to the time
+    /// `until`.
     fn has_outlived_fault(&self, work: &Work, gap: &Gap, until: Ms) -> bool {
         let earlier = &work.beats[..work.beats.partition_point(|beat| beat.at <= gap.last.at)];
         let Some(latest) = earlier.last_chunk::<BUSY_TIMES>() else { return false };
@@ -280,8 +281,8 @@ impl<'r> Case<'r> {
             Kind::Lock => "The lock changed hands",
         };
         let what = format!(
-            "{what} every {} until the fault. That then stopped for {length} in which the cluster \
-             was available.",
+            "{what} every {} until the fault. This activity then stopped for {length}, although \
+             the cluster was available.",
             seconds(*pause)
         );
         let around = fault.from.min(time.start).saturating_sub(2000)..time.start + 2 * pause + 1500;

@@ -25,9 +25,9 @@ impl Case<'_> {
                     .push(call);
             }
             for copies in by_pattern.values() {
-                // Find how often the client normally sends an identical put, from the puts that
-                // lost no response. That may be more than once, because several instances can share
-                // one address.
+                // Find how many copies of the same put the client normally sends. Use only the puts
+                // whose responses were not lost. Several copies can be normal, because instances
+                // that share an address look like one client.
                 let whole = copies.values().filter(|puts| !puts.iter().any(|put| is_lost(put)));
                 let mut counts: Vec<usize> = whole.map(Vec::len).collect();
                 counts.sort_unstable();

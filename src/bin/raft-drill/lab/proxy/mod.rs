@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcd_sender_is_identified_by_its_peer_url_header() {
+    fn proxy_identifies_the_sending_etcd_member_by_its_peer_url_header() {
         let of = |header: &str| {
             sender(format!("POST /raft HTTP/1.1\r\n{header}\r\n\r\n").as_bytes(), &[238, 2380])
         };

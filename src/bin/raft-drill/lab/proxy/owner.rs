@@ -193,7 +193,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn connections_are_attributed_to_their_process_except_the_labs_own() {
+    async fn proxy_identifies_the_application_process_that_opened_a_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (stage, local) = (Stage::new(3, 0, true), listener.local_addr().unwrap());
         let connect =

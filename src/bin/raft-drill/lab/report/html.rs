@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn every_state_has_a_css_class_in_the_report_and_on_the_page() {
+    fn lab_style_sheets_define_a_class_for_every_state_of_an_application_instance() {
         for class in State::ALL.map(|state| format!(".{}", state.name())) {
             assert!(OWN_STYLE.contains(&class), "{class}");
             assert!(include_str!("../page/lab.css").contains(&class), "{class}");

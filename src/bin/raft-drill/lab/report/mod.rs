@@ -48,7 +48,7 @@ fn escaped(text: &str) -> String {
 }
 
 impl<'r> Report<'r> {
-    /// The report of a lab in which the user causes the faults.
+    /// Builds the report for an interactive lab, in which the user injects the faults.
     pub fn of_open_lab(record: &'r Record, verdict: &'r Verdict) -> Self {
         let mut words = shell::own_words();
         words.retain(|word| word != "--load");
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_of_an_inconclusive_run_says_void_for_compatibility_with_scripts() {
+    fn lab_report_labels_an_inconclusive_run_with_the_word_void() {
         let mut record = record(Kind::Reset);
         record.course.obstacle = Some("interrupted".into());
         let (record, verdict) = (&record, &decide(&record, &Standard::default()));
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_show_a_finding_with_context_and_skip_untested_rules() {
+    fn html_and_junit_reports_show_the_calls_and_output_around_a_finding() {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();

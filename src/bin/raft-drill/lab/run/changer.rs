@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_created_only_if_no_watched_key_can_be_rewritten() {
+    fn change_watched_flag_creates_keys_only_when_it_cannot_rewrite_an_existing_key() {
         for (watched, expected) in [
             (&["routes/"][..], "rewrite routes/a"),
             (&["routes/", "empty/", "missing"], "rewrite routes/a"),

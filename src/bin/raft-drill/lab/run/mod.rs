@@ -218,7 +218,7 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
     let (mut steps, mut omitted) = (Vec::new(), Vec::new());
     for step in &scenario.steps {
         let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
-        let lack = lacks_standby.then_some("a fault of a standby needs two instances");
+        let lack = lacks_standby.then_some("a fault that targets a standby needs two instances");
         match testbed.obstacle(step.kind).or(lack) {
             Some(why) if omitted.contains(&(step.kind, why)) => {}
             Some(why) => omitted.push((step.kind, why)),

@@ -80,8 +80,9 @@ fn command(words: &[String], scenario: &str) -> String {
     all.map(shell::quoted).collect::<Vec<_>>().join(" ")
 }
 
-/// The faults since the previous takeover, if `finding` is about a takeover. Any of them may have
-/// harmed the standby, which shows only when the standby is needed.
+/// For a finding about the application's failover, returns a scenario with all faults since the
+/// previous failover. Any of those faults may have broken the standby instance, which goes
+/// unnoticed until the standby must take over.
 fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
     let is_takeover =
         |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
@@ -119,8 +120,9 @@ pub fn search(
         let Some(wanted) = failure(charge) else { continue };
         let all = candidates(record, &charge.finding);
         for (index, name) in all.iter().enumerate() {
-            // Runs are cached across findings. The cache key also says whether this finding has
-            // tried the scenario before, so that a scenario listed twice gets a second run.
+            // Cache each scenario's result, so that other findings can reuse it. A scenario that is
+            // listed twice for one finding is meant to run twice, so the cache key distinguishes
+            // the second attempt.
             let run = (name.clone(), all[..index].contains(name));
             if !runs.contains_key(&run) {
                 let Some(failures) = name.parse().ok().and_then(|scenario| try_run(&scenario))
@@ -153,7 +155,7 @@ mod tests {
     use crate::lab::verdict::{Standard, decide};
 
     #[test]
-    fn scenario_to_reproduce_a_missing_leader_has_all_faults_since_the_last_takeover() {
+    fn suggested_scenario_for_a_no_leader_finding_lists_all_faults_since_the_last_failover() {
         let faults = [
             (Kind::FreezeInstance, "leader", None),
             (Kind::Reset, "all", None),
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn search_finds_the_fewest_faults_that_reproduce_the_finding() {
+    fn scenario_reduction_finds_the_fewest_faults_that_reproduce_a_failure() {
         let mut record = record(Kind::Kill);
         let early = |id: usize, kind| Fault { id, ..Fault::sample(kind, None, 1000, 1001) };
         record.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);

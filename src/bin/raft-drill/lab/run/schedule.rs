@@ -152,7 +152,9 @@ fn check_target(kind: Kind, target: &str) -> Result<(), String> {
     } else if kind.is_global() && target != "all" {
         Err("this fault concerns all members, and takes no target".to_owned())
     } else if kind.needs_member() && target == "all" {
-        Err("this fault needs one member; `outage` and `lose-quorum` hit all".to_owned())
+        let why = "this fault needs one member as its target; to affect all members, use `outage` \
+                   or `lose-quorum`";
+        Err(why.to_owned())
     } else {
         Ok(())
     }
@@ -164,11 +166,12 @@ impl Step {
         let target = self.target.as_deref().unwrap_or_default();
         match InstanceId::parse(target) {
             Some(id) if id.index() >= instances => {
-                Err(format!("this lab has {instances} instances, and no {id}"))
+                Err(format!("cannot target {id}: this lab has only {instances} instances"))
             }
-            None if member_number(target) > Some(members) => {
-                Err(format!("this lab has {members} members, and no {target}"))
-            }
+            None if member_number(target) > Some(members) => Err(format!(
+                "the fault's target does not exist: this lab has {members} members, and no \
+                     {target} is among them"
+            )),
             _ => Ok(()),
         }
     }
@@ -177,11 +180,11 @@ impl Step {
 /// The parts of a schedule, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// The `compact` fault comes first, so that it disconnects all watches for a while before they
-    /// have received any event.
+    /// The `compact` fault comes first, so that watches are disconnected before they have received
+    /// any event.
     FirstCompaction,
-    /// Cuts off the application's leader. This comes early, because `two-leaders` can occur only
-    /// while the standby instance still has its lease.
+    /// The phase that disconnects the application's leader from the cluster. It comes early,
+    /// because two instances can lead at once only while the standby instance still has its lease.
     LeaderCutOff,
     Early,
     Outage,
@@ -197,7 +200,8 @@ enum Phase {
     LastTakeover,
 }
 
-/// Chooses the order, targets and durations of `steps`. `limit` is the recovery timeout.
+/// Chooses the order, targets and durations of a scenario's faults (`steps`). `limit` is the
+/// recovery timeout.
 pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Request> {
     let ranked = steps.iter().enumerate().map(|(at, Step { kind, target, duration })| {
         let repetition = steps[..at].iter().filter(|earlier| earlier.kind == *kind).count() as u64;
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn scenario_all_has_every_fault_and_is_reproducible_by_seed() {
+    fn scenario_named_all_schedules_every_kind_of_fault() {
         assert_eq!(planned("all", 7), planned("all", 7));
         assert_ne!(planned("all", 7), planned("all", 8));
         let mut faults = planned("all", 7);
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn subset_of_a_scenario_keeps_its_order_targets_and_durations() {
+    fn removing_faults_from_a_scenario_does_not_change_the_plan_for_the_remaining_faults() {
         for seed in 0..20 {
             let mut whole = planned("usual", seed);
             whole.retain(|fault| [Kind::Kill, Kind::Reset, Kind::Stop].contains(&fault.kind));
@@ -287,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_schedule_takes_less_than_three_minutes() {
+    fn cluster_faults_of_the_scenario_named_usual_take_less_than_three_minutes() {
         for seed in 0..100 {
             let faults =
                 planned("usual", seed).into_iter().filter(|fault| !fault.kind.hits_instance());
@@ -300,20 +304,20 @@ mod tests {
     }
 
     #[test]
-    fn scenario_accepts_both_names_of_the_leadership_transfer() {
+    fn scenario_accepts_hand_over_as_a_synonym_of_transfer_leadership() {
         let faults = planned("transfer-leadership:node2", 1);
         assert_eq!(faults[0].kind, Kind::TransferLeadership);
         assert_eq!(faults, planned("hand-over:node2", 1));
     }
 
     #[test]
-    fn schedule_makes_only_one_kill_fault_outlast_the_recovery_timeout() {
+    fn only_one_of_two_scheduled_kill_faults_lasts_longer_than_the_recovery_timeout() {
         let is_long = |fault: &&Request| fault.planned_ms > Some(11_000);
         assert_eq!(planned("kill,kill,stop", 1).iter().filter(is_long).count(), 1);
     }
 
     #[test]
-    fn schedule_forces_a_takeover_after_faults_that_could_harm_a_standby() {
+    fn schedule_forces_an_application_failover_after_a_fault_of_the_standby_instance() {
         for seed in 0..20 {
             let faults = planned("usual", seed);
             let is_takeover = |fault: &Request| {

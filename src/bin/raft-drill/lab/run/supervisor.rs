@@ -94,7 +94,7 @@ mod tests {
     use crate::lab::instance::{Instance, Life};
 
     #[test]
-    fn exit_is_attributed_to_the_lab_only_for_a_kill_or_a_cold_start() {
+    fn application_exit_is_excused_only_when_a_kill_or_cold_start_fault_caused_it() {
         for (name, kind, began, served, exited, is_excused) in [
             ("a kill", Kind::KillInstance, 0, Some(1), 10_001, true),
             ("an exit after the restart", Kind::KillInstance, 21_000, None, 22_000, false),

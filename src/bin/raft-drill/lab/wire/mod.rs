@@ -187,8 +187,8 @@ impl Tap {
     /// answered.
     pub fn response(&mut self, bytes: &[u8]) -> Option<usize> {
         self.responses.extend_from_slice(bytes);
-        // `run` holds the stream of the latest consecutive pieces, and their start offset in
-        // `bytes`.
+        // Consecutive parsed pieces may belong to the same HTTP stream. `run` holds the current
+        // stream's id, and the offset in `bytes` at which its pieces begin.
         let (mut run, mut offset) = ((None, 0), 0);
         loop {
             let piece = match &mut self.protocol {
@@ -221,8 +221,8 @@ impl Tap {
         std::mem::take(&mut self.exchanges).into_values().for_each(Exchange::cancel);
     }
 
-    /// Stops parsing the connection, and marks the run as inconclusive unless it was already
-    /// unreadable. Bytes are still forwarded, so the application keeps working.
+    /// Stops parsing the connection. If the connection was readable until now, marks the run as
+    /// inconclusive. Bytes are still forwarded, so the application keeps working.
     fn give_up(&mut self) {
         if !matches!(self.protocol, Protocol::Unreadable) {
             self.stage.record().go_blind(NO_HTTP);

@@ -70,7 +70,7 @@ fn json_watch_is_recorded_when_it_arrives_one_byte_at_a_time() {
 }
 
 #[test]
-fn lose_reply_fault_drops_only_the_first_reply_to_an_applied_write() {
+fn proxy_drops_only_the_first_response_to_each_write_during_a_lose_reply_fault() {
     let (stage, mut tap) = tap(Some(Kind::LoseReply));
     let mut passes = |path: &str, request: &str| {
         tap.request(&post(path, request));
@@ -87,7 +87,7 @@ fn lose_reply_fault_drops_only_the_first_reply_to_an_applied_write() {
 }
 
 #[test]
-fn lose_request_fault_drops_each_write_of_its_target_instance_once() {
+fn proxy_drops_only_the_first_attempt_of_each_write_during_a_lose_request_fault() {
     let (stage, _) = tap(None);
     let [caller, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
     stage.record().instances = vec![Instance::default(); 2];
@@ -109,7 +109,7 @@ fn lose_request_fault_drops_each_write_of_its_target_instance_once() {
 }
 
 #[test]
-fn lose_reply_fault_still_delivers_the_preceding_replies() {
+fn proxy_delivers_earlier_responses_when_it_drops_the_response_to_a_write() {
     let (stage, mut tap) = tap(Some(Kind::LoseReply));
     let read = [headers(1, grpc::RANGE), frame(0, 1, 1, &encode_frame(&RangeRequest::default()))];
     let put = [headers(3, grpc::PUT), frame(0, 1, 3, &encode_frame(&PutRequest::default()))];
@@ -122,7 +122,7 @@ fn lose_reply_fault_still_delivers_the_preceding_replies() {
 }
 
 #[test]
-fn token_is_redacted_and_its_rejection_is_recorded_as_denied() {
+fn proxy_records_a_call_as_denied_when_the_member_rejects_its_auth_token() {
     let (stage, mut tap) = tap(None);
     tap.request(&post("/v3/auth/authenticate", r#"{"name":"app","password":"x"}"#));
     tap.response(&ok(r#"{"token":"abcdefgh.7"}"#));
@@ -141,7 +141,7 @@ fn token_is_redacted_and_its_rejection_is_recorded_as_denied() {
 }
 
 #[test]
-fn withheld_keep_alive_lets_later_calls_pass_and_is_forwarded_after_the_fault() {
+fn proxy_holds_back_only_the_keep_alive_until_the_withholding_fault_ends() {
     let (stage, mut tap) = tap(Some(Kind::WithholdKeepAlives));
     let opening = [super::http2::PREFACE, &headers(1, grpc::KEEP_ALIVE)].concat();
     let keep_alive = frame(0, 0, 1, &encode_frame(&LeaseKeepAliveRequest { id: 5 }));
@@ -161,7 +161,7 @@ fn withheld_keep_alive_lets_later_calls_pass_and_is_forwarded_after_the_fault() 
 }
 
 #[test]
-fn unreadable_bytes_are_forwarded_and_mark_the_record_incomplete() {
+fn proxy_marks_its_recording_incomplete_when_it_forwards_bytes_that_it_cannot_parse() {
     let preface = super::http2::PREFACE;
     for bytes in [
         vec![0x16, 3, 1, 0, 0],
@@ -177,7 +177,7 @@ fn unreadable_bytes_are_forwarded_and_mark_the_record_incomplete() {
 }
 
 #[test]
-fn unexpected_tls_handshake_after_readable_calls_is_only_a_warning() {
+fn proxy_only_warns_about_an_unexpected_tls_handshake_once_it_has_recorded_a_call() {
     let (stage, mut tap) = tap(None);
     stage.record().calls.push(crate::lab::traffic::Call::default());
     tap.request(&[0x16, 3, 1, 0, 0]);
@@ -208,7 +208,7 @@ fn read_is_recorded_with_the_range_and_revision_that_it_returned() {
 }
 
 #[test]
-fn lock_queues_and_auth_enable_are_detected() {
+fn proxy_recognises_lock_requests_and_the_request_that_enables_authentication() {
     let (stage, mut tap) = tap(None);
     tap.request(&post("/v3/lock/lock", r#"{"name":"YQ==","lease":5}"#));
     tap.request(&post("/v3/kv/range", r#"{"key":"Yi8=","range_end":"YjA=","sort_target":2}"#));

@@ -28,7 +28,8 @@ pub struct Steady {
 }
 
 impl Steady {
-    /// Whether `next` results from exactly one leadership transfer to `member`.
+    /// Whether exactly one leadership transfer, to `member`, leads from this leader and term to
+    /// those in `next`.
     pub fn is_one_transfer_to(self, member: usize, next: Self) -> bool {
         self.leader != member && next == Self { leader: member, term: self.term + 1 }
     }

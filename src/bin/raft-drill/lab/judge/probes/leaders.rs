@@ -13,7 +13,7 @@ use std::ops::Range;
 /// second.
 pub const OVERLAP_MAX: Ms = 2000;
 
-/// What became of the leadership after a fault.
+/// Whether and when an application instance took over as leader after a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takeover {
     /// The instance began to lead this long after the fault began.
@@ -73,7 +73,7 @@ impl Inquiry<'_, '_> {
         is_leader_unknown
     }
 
-    /// The length of `overlap` without the times in which the lab's host stalled.
+    /// How long the two instances both led, excluding periods in which the lab's host stalled.
     fn length(&self, overlap: &Overlap) -> Ms {
         let is_down = |kind: Kind| kind.is_outage() || kind == Kind::LoseQuorum;
         let awake = Times::union([&self.case.serving(), &self.case.fault_times(is_down)]);

@@ -28,15 +28,17 @@ pub const UNSEEN_LEASE: Ms = 30_000;
 const LEASE_WAIT_MAX: Ms = 120_000;
 /// The time in which an instance is expected to campaign again after its fault.
 const REJOINING: Ms = 6000;
-/// A gap shorter than this at the end of a run is ignored, because it may be a single failed probe.
+/// An outage of the application at the end of a run is ignored if it is shorter than this, because
+/// it may be a single failed probe.
 const BLIP: Ms = 2000;
 
 /// A span in which the application had no leader, was not ready, or had not reconnected.
 struct Gap {
     time: Range<Ms>,
-    /// How much of the gap counts towards the application's timeout.
+    /// How much of this outage of the application counts towards its recovery timeout.
     counted: Ms,
-    /// The gap is reported as a finding if `counted` exceeds this limit.
+    /// The longest that the application may take to recover. The lab reports a finding if `counted`
+    /// exceeds this limit.
     allowed: Ms,
 }
 
@@ -57,8 +59,8 @@ pub(super) struct Inquiry<'c, 'r> {
     /// The times in which the cluster was available. Two kinds of period are excluded: client
     /// backoff after an outage, and faults that withhold keep-alives or watches.
     service: Times,
-    /// The times within `service` in which some instance could have become the application's
-    /// leader.
+    /// The periods in which the cluster was available (see `service`), and some instance could have
+    /// become the application's leader.
     chances: Times,
 }
 
@@ -94,7 +96,8 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         judgement.notes.extend(doubts);
     }
 
-    /// Whether `gap` lasts until the end of the record, and could still close within its limit.
+    /// Whether the application's outage `gap` is still going on, and could still end within its
+    /// time limit.
     fn is_open(&self, gap: &Gap) -> bool {
         let end = self.case.record.end;
         let is_alive = self.conducts.iter().any(|conduct| conduct.running.contains(end - 1));
@@ -139,20 +142,20 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         })
     }
 
-    /// Builds the `Gap` for `time`. Periods spent waiting for a lease to expire are removed, which
-    /// may split `time` into parts. Of these parts, only the largest overlap with `counting` counts
-    /// towards the timeout.
+    /// Builds the `Gap` for an outage of the application during `time`. Waits for a lease to expire
+    /// are excused, and may split the outage into parts. Each part is measured by its overlap with
+    /// the periods in `counting`. Only the longest result counts towards the timeout.
     fn gap(&self, time: Range<Ms>, counting: &Times, allowed: Ms) -> Gap {
-        // Do not count time spent waiting for a lease to expire, unless an instance was already
-        // leading then.
+        // Excuse the time in which the application had no leader and was waiting for a lease to
+        // expire.
         let free = Times::from(time.clone()).without(&self.lease_waits(&time).without(&self.led));
         let counted = free.spans().map(|span| counting.within(&span).length()).max();
         Gap { time, counted: counted.unwrap_or_default(), allowed }
     }
 
-    /// The times in which a new leader may have had to wait for an old key's lease to expire. A key
-    /// is ignored if it was put outside a fault, and more than one recovery timeout after `gap`
-    /// began.
+    /// The periods in which a new application leader may have been waiting for an old key's lease
+    /// to expire. Only two kinds of key count: keys put during a fault, and keys put no later than
+    /// one recovery timeout after the start of `gap`.
     fn lease_waits(&self, gap: &Range<Ms>) -> Times {
         let (case, asks_leads) = (self.case, self.case.record.course.asks_leads);
         if asks_leads && self.leased_keys.all.is_empty() {

@@ -91,8 +91,8 @@ impl Inquiry<'_, '_> {
         self.service.and(&conduct.able).without(&self.case.fault_times(|_| true))
     }
 
-    /// The gaps in which an individual instance was running but not ready. Empty unless there are
-    /// several instances and standbys also report ready.
+    /// The periods in which an individual instance was running but not ready. They are collected
+    /// only if there are several instances, and standby instances normally report ready too.
     pub(super) fn absences(&self) -> Vec<(InstanceId, Gap)> {
         let (record, mut all) = (self.case.record, Vec::new());
         if self.conducts.len() < 2 || !are_standbys_ready(record, &self.conducts) {
@@ -110,9 +110,9 @@ impl Inquiry<'_, '_> {
         all
     }
 
-    /// Builds a `not-ready` finding, for one of two cases. Either all instances are unready for
-    /// longer than the recovery timeout while the cluster is available, or the given `instance`
-    /// stays unready for a minute between the faults.
+    /// Builds a `not-ready` finding. Without `instance`, it means that no instance was ready within
+    /// the recovery timeout, although the cluster was available. With `instance`, it means that
+    /// this instance stayed unready for a minute between the faults.
     fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
         let (record, last) = (self.case.record, gap.time.end - 1);
         let able = self

@@ -13,7 +13,7 @@ fn failure(at: Ms) -> Call {
 }
 
 #[test]
-fn retrying_beyond_the_recovery_timeout_is_reported_as_stalled() {
+fn lab_reports_a_client_whose_retries_fail_for_longer_than_the_recovery_timeout() {
     let mistake = || Record {
         calls: (10..23).map(|s| failure(s * 1000)).chain([read(23_000)]).collect(),
         ..record(Kind::Partition)
@@ -92,7 +92,7 @@ fn client_that_stays_down_or_logged_out_is_reported_as_never_recovered() {
 }
 
 #[test]
-fn busy_client_that_stops_at_a_fault_is_reported_as_never_recovered() {
+fn lab_reports_a_busy_client_that_makes_no_successful_call_after_a_fault() {
     fn wait_for_a_key(record: &mut Record) {
         let waiting = super::watch(10, 9, 10_100, 60_000, Ending::Cancelled);
         record.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
@@ -158,7 +158,7 @@ fn busy_client_that_stops_at_a_fault_is_reported_as_never_recovered() {
 }
 
 #[test]
-fn unguarded_retry_of_an_applied_put_is_reported() {
+fn lab_reports_a_client_that_unconditionally_retries_an_already_applied_put() {
     fn double(record: &mut Record) {
         record.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
     }
@@ -216,7 +216,7 @@ fn client_gets_a_warning_when_its_reads_go_back_to_an_older_revision() {
 }
 
 #[test]
-fn retries_without_backoff_get_a_warning() {
+fn lab_warns_about_a_client_that_retries_without_backoff() {
     fn attempts(every: Ms) -> impl Iterator<Item = std::ops::Range<Ms>> {
         (0..3000 / every).map(move |n| 11_000 + n * every..11_001 + n * every)
     }

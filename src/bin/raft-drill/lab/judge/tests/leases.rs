@@ -60,7 +60,7 @@ fn lease_expiry_is_reported_when_keep_alives_wait_at_a_faulty_member() {
 }
 
 #[test]
-fn keep_alives_that_stop_after_an_error_are_reported() {
+fn lab_reports_a_client_that_stops_sending_keep_alives_after_an_error() {
     check(
         || leased(Kind::Kill, attempt(10_000, 10_000, Ending::Failed)),
         Rule::KeepAliveStopped,
@@ -82,7 +82,7 @@ fn keep_alives_that_stop_after_an_error_are_reported() {
 }
 
 #[test]
-fn expired_key_that_is_not_put_again_is_reported() {
+fn lab_reports_a_client_that_does_not_recreate_its_key_after_the_lease_expires() {
     fn register(record: &mut Record, key: &str) {
         record.calls.extend([grant(6, 24_000), renewal(6, 59_000)]);
         record.changes.push(change(key, 6, 24_000));
@@ -132,7 +132,7 @@ fn expired_key_that_is_not_put_again_is_reported() {
 }
 
 #[test]
-fn key_that_is_put_again_without_a_lease_is_reported() {
+fn lab_reports_a_client_that_rewrites_a_leased_key_without_a_lease() {
     let mistake = || {
         let mut record =
             leased(Kind::WithholdKeepAlives, attempt(11_000, 23_000, Ending::Answered));

@@ -65,7 +65,7 @@ fn stop_in_time(record: &mut Record) {
 }
 
 #[test]
-fn holder_that_keeps_writing_after_losing_its_lock_is_reported() {
+fn lab_reports_a_client_that_keeps_writing_after_losing_its_lock() {
     check(
         two_holders,
         Rule::DeposedHolder,
@@ -161,7 +161,7 @@ fn client_queued_behind_its_own_lock_key_is_reported_as_self_deadlock() {
 }
 
 #[test]
-fn holder_that_never_renews_its_lease_gets_a_warning() {
+fn lab_warns_about_a_lock_holder_that_never_renews_its_lease() {
     let mistake = || {
         let mut record = two_holders();
         record.calls.truncate(2);
@@ -187,7 +187,7 @@ fn holder_that_never_renews_its_lease_gets_a_warning() {
 }
 
 #[test]
-fn lock_queue_names_the_holder_and_the_waiters() {
+fn lab_infers_the_holder_and_the_waiters_of_a_lock_from_recorded_traffic() {
     let mut record = two_holders();
     let [first, second] = [0, 1].map(InstanceId::from_index);
     for (client, id) in [("contender 1", first), ("contender 2", second)] {

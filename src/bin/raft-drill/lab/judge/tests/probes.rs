@@ -92,7 +92,7 @@ fn no_leader() -> Record {
 }
 
 #[test]
-fn two_leaders_beyond_the_grace_period_are_reported() {
+fn lab_reports_two_instances_that_both_lead_for_longer_than_the_grace_period() {
     check(
         two_leaders,
         Rule::TwoLeaders,
@@ -251,7 +251,7 @@ fn restarted_instance_that_never_reaches_the_cluster_is_reported() {
 }
 
 #[test]
-fn correct_failover_passes_under_each_instance_fault() {
+fn application_that_fails_over_correctly_passes_every_fault_of_its_instances() {
     for kind in [Kind::KillInstance, Kind::FreezeInstance, Kind::CutOff, Kind::ColdStart] {
         let mut record = failover(kind);
         record.course.planned = 1;
@@ -277,7 +277,7 @@ fn takeover_time_and_downtime_are_measured_from_the_probes() {
 }
 
 #[test]
-fn probe_interrupted_by_the_next_fault_does_not_prove_a_missing_leader() {
+fn lab_does_not_infer_a_failed_takeover_from_a_probe_that_the_next_fault_interrupted() {
     let takeover = |next_fault: Ms| {
         let mut record = no_leader();
         leads(&mut record, 0, &[(0, Yes), (30, Silence)]);
@@ -290,7 +290,7 @@ fn probe_interrupted_by_the_next_fault_does_not_prove_a_missing_leader() {
 }
 
 #[test]
-fn run_is_inconclusive_when_it_ends_without_a_known_leader() {
+fn lab_run_is_inconclusive_when_no_application_instance_is_known_to_lead_at_the_end() {
     let outcome = |turns: &[(Ms, Answer)]| {
         let mut record = no_leader();
         leads(&mut record, 1, turns);
@@ -318,7 +318,7 @@ fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
 }
 
 #[test]
-fn next_fault_waits_until_the_failover_completes_or_times_out() {
+fn lab_delays_the_next_fault_until_the_application_failover_completes_or_times_out() {
     let pending = |mut record: Record| {
         record.faults[0].to = 17_000;
         [20_000, 24_000, 30_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
@@ -328,7 +328,7 @@ fn next_fault_waits_until_the_failover_completes_or_times_out() {
 }
 
 #[test]
-fn next_fault_waits_while_a_two_leaders_finding_is_still_unproved() {
+fn lab_delays_the_next_fault_when_two_instances_have_just_begun_to_lead_at_once() {
     let pending = |old_leader: &[(Ms, Answer)]| {
         let mut record = failover(Kind::Partition);
         record.faults[0].to = 15_000;
@@ -340,7 +340,7 @@ fn next_fault_waits_while_a_two_leaders_finding_is_still_unproved() {
 }
 
 #[test]
-fn timeline_shows_which_instance_leads_and_when_two_lead() {
+fn lab_timeline_marks_the_periods_in_which_one_or_two_instances_lead() {
     let mut record = two_leaders();
     hit(&mut record, Kind::FreezeInstance);
     leads(&mut record, 0, &[(0, Yes), (30, No)]);

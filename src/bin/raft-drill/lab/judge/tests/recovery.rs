@@ -35,7 +35,7 @@ fn overdue_lease(ttl_s: i64) -> Record {
 }
 
 #[test]
-fn next_fault_waits_for_the_application_up_to_the_recovery_timeout() {
+fn lab_delays_the_next_fault_until_the_application_recovers_or_its_timeout_expires() {
     let reader = |kind, seconds: &[Ms]| Record {
         calls: seconds.iter().map(|s| read(s * 1000)).collect(),
         ..record(kind)
@@ -60,7 +60,7 @@ fn next_fault_waits_for_the_application_up_to_the_recovery_timeout() {
 }
 
 #[test]
-fn finding_is_kept_if_the_client_recovers_only_after_the_next_fault() {
+fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
     assert!(harm(&at(30_000, broken_watch()), LIMIT).is_empty());
     let mut record = broken_watch();
     record.course.findings = harm(&at(35_000, record.clone()), LIMIT);
@@ -72,7 +72,7 @@ fn finding_is_kept_if_the_client_recovers_only_after_the_next_fault() {
 }
 
 #[test]
-fn process_view_lists_connections_watches_leases_and_locks() {
+fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
     let mut record =
         Record { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
     process(&mut record, "", "app", 0..60_000);

@@ -28,7 +28,7 @@ fn keep_alives(record: &mut Record) {
 }
 
 #[test]
-fn client_that_waits_for_its_dead_member_is_reported_as_stalled() {
+fn lab_reports_a_client_that_waits_for_a_dead_member_instead_of_failing_over() {
     let mistake = || Record { calls: reads(500), ..record(Kind::Kill) };
     check(
         mistake,
@@ -72,7 +72,7 @@ fn client_that_waits_for_its_dead_member_is_reported_as_stalled() {
 }
 
 #[test]
-fn watch_that_waits_for_its_dead_member_is_reported_as_stranded() {
+fn lab_reports_a_watch_that_waits_for_a_dead_member_instead_of_failing_over() {
     let watches = || {
         vec![
             watch(1, 9, 0, 10_001, Ending::Failed),

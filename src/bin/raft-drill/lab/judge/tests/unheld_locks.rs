@@ -25,7 +25,7 @@ fn name_key(record: &mut Record, key: &str) {
 }
 
 #[test]
-fn lock_without_a_holder_is_reported_when_every_campaign_is_refused() {
+fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refused() {
     let mistake = || Record {
         calls: (23..60).map(|s| campaign(Method::Txn, 5, s * 1000, Ending::Refused)).collect(),
         changes: vec![change("l/5", 5, 1000), change("l/5", 0, 15_000)],
@@ -57,7 +57,7 @@ fn queue(calls: Vec<Call>) -> Record {
 }
 
 #[test]
-fn failed_lock_call_is_reported_when_its_leftover_key_blocks_the_queue() {
+fn lab_reports_a_failed_lock_call_whose_leftover_key_blocks_other_clients() {
     let lost = || campaign(Method::Lock, 5, 10_000, Ending::ReplyLost);
     check(
         || queue(vec![lost(), renewal("", 5, 58_000), renewal("twin", 6, 58_000)]),

@@ -28,7 +28,7 @@ fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
 }
 
 #[test]
-fn first_fault_waits_for_steady_traffic() {
+fn lab_delays_the_first_fault_until_the_application_traffic_is_steady() {
     let service = |from: Ms| from..Ms::MAX;
     let watching = |at: Ms| [watch(1, 0, at, 60_000, Ending::Cancelled)];
     let jobs = |every: Ms| (0..40).map(|n| put("done/1", n, n * every)).collect::<Vec<_>>();
@@ -51,7 +51,7 @@ fn first_fault_waits_for_steady_traffic() {
 }
 
 #[test]
-fn faults_wait_for_every_instance_and_for_a_leader() {
+fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     let instances = vec![Instance::default(); 2];
     let mut record = Record { instances, roster: Roster::Started, ..Record::default() };
     record.course.asks_ready = true;
@@ -97,7 +97,7 @@ fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
 }
 
 #[test]
-fn cut_off_fault_is_noted_as_not_tested_when_the_lease_outlasts_it() {
+fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
         let record = Record { calls, lease_ends: [(5, expiry)].into(), ..record(Kind::CutOff) };

@@ -18,7 +18,7 @@ fn by_other(call: Call) -> Call {
 }
 
 #[test]
-fn broken_watch_that_is_not_resumed_is_reported() {
+fn lab_reports_a_client_that_does_not_reopen_a_broken_watch() {
     let watches = || vec![watch(1, 9, 0, 10_000, Ending::Failed)];
     check(
         || Record { watches: watches(), ..record(Kind::Kill) },
@@ -97,7 +97,7 @@ fn resumed_at(first: i64) -> Record {
 }
 
 #[test]
-fn watch_that_resumes_past_an_unread_change_is_reported() {
+fn lab_reports_a_client_that_skips_a_change_when_it_resumes_a_watch() {
     check(
         || resumed_at(13),
         Rule::EventsSkipped,
@@ -139,7 +139,7 @@ fn watch_that_resumes_past_an_unread_change_is_reported() {
 }
 
 #[test]
-fn watch_loop_without_a_start_revision_gets_a_warning() {
+fn lab_warns_about_a_client_that_keeps_reopening_a_watch_without_a_start_revision() {
     let once = |s: u64| {
         let revision = s.cast_signed();
         watch(revision, revision, s * 1000 - 500, s * 1000 + 10, Ending::Cancelled)
@@ -161,7 +161,7 @@ fn watch_loop_without_a_start_revision_gets_a_warning() {
 }
 
 #[test]
-fn watch_count_that_rises_with_each_fault_is_reported() {
+fn lab_reports_a_client_that_leaks_a_watch_after_each_fault() {
     let mistake = || {
         let times = [10_000, 20_000, 30_000];
         let open = |at: Ms| watch(1, 0, at, 60_000, Ending::Failed);
@@ -207,7 +207,7 @@ fn watch_count_that_rises_with_each_fault_is_reported() {
 }
 
 #[test]
-fn watch_that_replays_consumed_events_gets_a_warning() {
+fn lab_warns_when_a_resumed_watch_repeats_events_that_the_client_already_received() {
     check(
         || resumed_at(1),
         Rule::EventsRepeated,
@@ -227,7 +227,7 @@ fn watch_that_replays_consumed_events_gets_a_warning() {
 }
 
 #[test]
-fn watch_that_stays_on_a_partitioned_member_is_reported() {
+fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
     fn silence(record: &mut Record) {
         record.faults[0].kind = Kind::Silent;
         record.watches[0].connection = Some(7);
@@ -266,7 +266,7 @@ fn watch_that_stays_on_a_partitioned_member_is_reported() {
 /// Guards against quadratic cost: comparing each watch with every other watch or change would take
 /// many minutes.
 #[test]
-fn ten_thousand_watches_are_judged_in_seconds() {
+fn lab_analyses_ten_thousand_recorded_watches_within_seconds() {
     let mut record = Record { changes: Vec::new(), ..record(Kind::Kill) };
     for number in 0..10_000 {
         let prefix = |end: char| format!("p/{number}{end}").into_bytes();

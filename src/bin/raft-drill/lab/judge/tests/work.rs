@@ -37,7 +37,7 @@ fn by_twin(call: Call) -> Call {
 }
 
 #[test]
-fn regular_writes_that_stop_at_a_fault_are_reported() {
+fn lab_reports_an_application_that_does_not_resume_its_periodic_writes_after_a_fault() {
     check(
         stopped,
         Rule::WorkStopped,
@@ -110,7 +110,7 @@ fn regular_writes_that_stop_at_a_fault_are_reported() {
 }
 
 #[test]
-fn lock_that_stops_changing_hands_at_a_fault_is_reported() {
+fn lab_reports_a_busy_lock_that_no_client_acquires_again_after_a_fault() {
     fn hold(record: &mut Record, seconds: Range<Ms>) {
         for at in seconds.map(|s| s * 1000) {
             record.changes.extend([change("l/x", 1, at + 1), change("l/x", 0, at + 500)]);
