@@ -137,8 +137,8 @@ impl Report {
                  runs, in its working directory"
             )),
             Ok(Preview::Lost) => self.concerns.push(format!(
-                "{shown} was imported, and the result is gone. The member would wait for another \
-                 member to send the data"
+                "{shown} was imported, but the imported data are missing. The member would wait \
+                 for another member to send the data"
             )),
             Ok(Preview::Imported) => {
                 self.section("Data", &[format!("{shown} is imported already")]);
@@ -211,9 +211,9 @@ impl Report {
         match &content.history {
             Ok(History::Kept) => lines.push("old versions are imported".to_owned()),
             Ok(History::Compacted) => self.concerns.push(
-                "old versions would leave too little room, so they would count as compacted: \
-                 watches cannot resume. Compact in etcd first, or raise the quota and the memory \
-                 limit"
+                "old versions of keys would leave too little room, so the import would drop them \
+                 as compacted, and watches cannot resume. Compact in etcd first, or raise the \
+                 quota and the memory limit"
                     .to_owned(),
             ),
             Err(error) => self.refuse(error),

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn help_fits_on_a_screen_and_help_all_lists_the_rest() {
+    fn short_help_fits_on_one_screen_by_leaving_details_to_the_help_all_flag() {
         let [first, all] = ["--help", "--help-all"].map(|flag| parsed(flag).unwrap_err());
         assert!(!first.use_stderr() && !all.use_stderr());
         let [first, all] = [first, all].map(|help| help.to_string());

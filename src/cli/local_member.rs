@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn command_overrides_bucket_credentials_only_if_it_sets_the_archive_url() {
+    fn cli_prefers_its_own_aws_credentials_only_when_its_environment_has_the_archive_url() {
         let variables = |list: &str| -> Variables {
             let pairs = list.split(' ').filter_map(|pair| pair.split_once('='));
             pairs.map(|(name, value)| (name.into(), value.into())).collect()

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_without_a_pod_and_pod_without_a_member_are_reported() {
+    fn migration_check_reports_a_mismatch_between_etcd_members_and_pods() {
         let pod_address = PodAddress::parse("kv-0.all.apps.svc.cluster.local:2380").unwrap();
         let voter = |ordinal| member(ordinal, false);
         let at = |address| Member::new(0xb, "", address, false);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_peer_tls_is_refused_unless_there_is_only_one_member() {
+    fn migration_check_refuses_to_switch_peer_tls_in_a_cluster_of_several_members() {
         let plain = [member(0, false), member(1, false)];
         assert!(scheme_fault(&plain, true).is_some_and(|why| why.contains("Keep it off")));
         assert_eq!(scheme_fault(&plain, false), None);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn takeover_is_refused_if_the_data_exceed_memory_or_disk() {
+    fn migration_check_fails_when_etcd_data_exceed_the_pods_memory_or_disk() {
         let size = Size { versions: 200, bytes: 200 * MIB, key_bytes: 0 };
         for (limit_mib, fits) in [(Some(384), false), (Some(430), true), (None, true)] {
             assert_eq!(memory_fault(size, limit_mib.map(|mib| mib * MIB)).is_none(), fits);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn takeover_is_refused_if_the_peer_ca_did_not_sign_the_peer_certificate() {
+    fn migration_check_fails_when_the_peer_ca_did_not_sign_the_peer_certificate() {
         let (folder, signer) = (tempfile::tempdir().unwrap(), Authority::new("signer"));
         let (cert, key) = signer.issue("kv", &["kv-0.all"]).write(folder.path(), "kv");
         for (trusted, is_refused) in [(&signer, false), (&Authority::new("other"), true)] {

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_parse_in_any_position_and_invalid_combinations_are_refused() {
+    fn archive_command_accepts_its_flags_before_or_after_the_subcommand() {
         for line in ["restore --to 5 a=b", "restore a=b --to=5", "--to 5 restore a=b"] {
             let Ok(Command::Restore { to, history: None, file }) = parsed(line) else {
                 panic!("{line}")
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn yes_skips_confirmation_and_dry_run_overrides_yes() {
+    fn undo_with_the_yes_flag_writes_without_asking_unless_dry_run_is_set() {
         for (flags, expected) in
             [("", Consent::Ask), (" --yes", Consent::Given), (" --yes --dry-run", Consent::DryRun)]
         {

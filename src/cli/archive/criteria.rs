@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn change_is_selected_only_if_user_and_kind_match() {
+    fn archive_filter_selects_a_change_only_if_its_user_and_operation_match() {
         for (only_deletions, users, user, is_deletion, expected) in [
             (false, "", Some("ann"), false, true),
             (true, "", Some("ann"), false, false),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn rendered_criteria_flags_are_shell_quoted() {
+    fn archive_user_filter_is_shell_quoted_in_a_suggested_command() {
         let expected = r" --deletions --by ann --by '$(x)\x20\x27'";
         assert_eq!(criteria(true, "ann,$(x) '").flags(), expected);
     }

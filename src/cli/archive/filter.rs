@@ -146,9 +146,9 @@ impl Selector {
 /// Finds the prefixes and patterns that match no key, and suggests corrections that do match.
 pub(super) struct TypoDetector<'a> {
     unmatched: Vec<Unmatched<'a>>,
-    /// Whether the filter has several prefixes or patterns. If so, one that matches nothing is
-    /// always reported, even without a suggested correction: the user would overlook it among the
-    /// matches of the others.
+    /// Whether the filter has several prefixes or patterns. In that case, every prefix or pattern
+    /// that matches no key is reported, even if no correction is known. The other matches would
+    /// otherwise hide the mistake.
     has_several: bool,
 }
 
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn key_is_admitted_if_it_matches_a_prefix_and_a_pattern() {
+    fn archive_filter_selects_a_key_only_if_it_matches_both_a_prefix_and_a_pattern() {
         let namespace = ["/registry/*/shop/*", "/registry/namespaces/shop"];
         for (prefixes, patterns, admitted, others) in [
             (&[][..], &[][..], "a /", ""),
@@ -226,14 +226,14 @@ mod tests {
     }
 
     #[test]
-    fn rendered_filter_flags_are_shell_quoted() {
+    fn archive_key_filter_is_shell_quoted_in_a_suggested_command() {
         let flags = filter(&["/a/", "", "$(x) 'y'\n"], &[r"*\x2a"]).flags();
         let prefixes = r" --prefix /a/ --prefix '' --prefix '$(x)\x20\x27y\x27\x0a'";
         assert_eq!(flags, format!(r"{prefixes} --match '*\x2a'"));
     }
 
     #[test]
-    fn correction_is_suggested_only_if_it_matches_an_existing_key() {
+    fn fix_for_a_mistyped_key_filter_is_suggested_only_if_the_fix_matches_a_key() {
         for (prefixes, patterns, expected) in [
             (&["/app/*"][..], &[][..], Some("--prefix /app/?")),
             (&["app/"], &[], Some("--prefix /app/?")),

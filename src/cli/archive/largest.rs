@@ -31,7 +31,7 @@ impl Largest {
     /// Returns `None` if no change has more than one key.
     pub(super) fn text(&self, undo: impl Fn(i64) -> String) -> Option<String> {
         let entry = |LargeChange { revision, description, is_end_of_lease, .. }: &LargeChange| {
-            let no_undo = || "no undo returns these keys, because their lease has ended".to_owned();
+            let no_undo = || "undo cannot restore these keys: their lease has ended".to_owned();
             format!(
                 "\n  {description}\n    {}",
                 if *is_end_of_lease { no_undo() } else { undo(*revision) }
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_by_an_ended_lease_is_listed_without_an_undo_command() {
-        assert!(named(&[7]).is_some_and(|text| text.starts_with("7 keys no undo returns")));
+    fn archive_log_suggests_no_undo_for_keys_that_were_deleted_with_their_lease() {
+        assert!(named(&[7]).is_some_and(|text| text.starts_with("7 keys undo cannot restore")));
     }
 }

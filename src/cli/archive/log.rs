@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summary_names_the_key_or_the_shared_folder() {
+    fn archive_log_summarises_a_change_by_its_only_key_or_the_common_prefix_of_its_keys() {
         for (changed, shared, expected) in [
             ("+/app/a\n", 0, r"put /app/a\x0a"),
             ("-/app/key1 -/app/key2", 0, "deleted 2 keys under /app/"),

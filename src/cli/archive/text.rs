@@ -8,7 +8,7 @@ use crate::cli::client;
 use crate::cli::outcome::deliver;
 use crate::output::{exit, log};
 
-/// An exit code, and the reason for it.
+/// Why an archive command failed: the exit code, and the error message.
 #[derive(Debug)]
 pub(super) struct Refusal(pub(super) u8, pub(super) String);
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escaped_key_is_one_printable_word_and_round_trips() {
+    fn escaping_turns_a_key_into_one_printable_word_that_unescapes_to_the_same_key() {
         for (key, shown) in [
             ("/größe/'a\"".as_bytes(), "/größe/'a\""),
             (b"a b\n\x1b[2J", r"a\x20b\x0a\x1b[2J"),

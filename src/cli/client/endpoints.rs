@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn unspecified_host_means_this_machine() {
+    fn endpoint_with_an_empty_or_wildcard_host_resolves_to_loopback() {
         for (text, expected) in [
             (":2379", "127.0.0.1:2379"),
             ("0.0.0.0:2379", "127.0.0.1:2379"),

@@ -258,7 +258,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn tls_settings_follow_the_endpoint_scheme_and_refuse_a_key_without_a_certificate() {
+    fn http_endpoint_disables_tls_even_when_tls_flags_are_given() {
         for (line, is_https, expected) in [
             ("--cacert=file --insecure-transport=false", Some(false), Ok(false)),
             ("--insecure-skip-tls-verify", None, Ok(true)),
@@ -269,7 +269,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn rendered_flags_are_shell_quoted_and_omit_secrets() {
+    fn connection_flags_in_a_suggested_command_are_shell_quoted_and_omit_secrets() {
         for (line, expected, has_secret) in [
             ("", "", false),
             (

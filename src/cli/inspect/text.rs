@@ -114,7 +114,7 @@ fn segment(out: &mut String, view: &SegmentView) -> Written {
 
 fn snapshot(out: &mut String, view: &SnapshotView) -> Written {
     let last = view.last.map_or_else(|| "unknown".to_owned(), entry);
-    let needed = if view.needed { "" } else { ", not the one that the log names" };
+    let needed = if view.needed { "" } else { ", not the snapshot that the log refers to" };
     writeln!(out, "  {}  {} bytes, up to {last}{needed}", view.name, view.file_bytes)
 }
 

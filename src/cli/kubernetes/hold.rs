@@ -89,7 +89,8 @@ struct HookFacts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Decision {
     Stop,
-    /// The quorum needs the member. This many other voters would remain.
+    /// Keep the member running, because the quorum needs it. The value is the number of voters that
+    /// would remain without it.
     Stay(usize),
     AwaitRemoval,
     /// Keep running only until a timeout, because the quorum is lost, or would be lost even if this
@@ -105,7 +106,7 @@ fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision
         || *size == Size::ShrinksLate
         || others.iter().any(|voter| voter.fate == Fate::Stays);
     match (size, voters) {
-        // Stay during a scale-down, because removing members needs a quorum.
+        // Keep the member running during a scale-down, because removing members needs a quorum.
         (Size::Shrinks, _) => Decision::AwaitRemoval,
         // With two voters, the pod with the higher ordinal waits briefly, in case a scale-down
         // becomes visible.
@@ -131,7 +132,8 @@ pub(crate) fn run(Arguments { service, seconds }: &Arguments) -> ExitCode {
             .find(|listener| !listener.tls)
             .map(|listener| listener.address);
         let Some(probes) = probes else {
-            let why = "this hook needs the same plain port in RAFT_METRICS_LISTEN on all pods";
+            let why = "the preStop hook needs a port without TLS in RAFT_METRICS_LISTEN, and that \
+                       port must be the same on all pods";
             return complain(exit::CONFIGURATION, why);
         };
         let hook = Hook { config, service, probes, settling: Duration::from_secs(*seconds) };
@@ -162,11 +164,14 @@ struct Member {
 
 impl Hook<'_> {
     async fn run(&self) {
-        // Linger for at least the settling time, because DNS may cache an empty list of ready pods
-        // for that long.
+        // If the hook waits only for a timeout (`Decision::Linger`), wait at least for `settling`.
+        // DNS may cache an empty list of ready pods for that long.
         let linger_timeout = self.settling.max(TIMEOUT_MIN);
         if let Some(Err(error)) = self.config.pod.as_ref().map(mark_deleted) {
-            self.log(&format!("a scale-down cannot remove this member while it runs: {error}"));
+            self.log(&format!(
+                "could not mark this pod as deleted, so a scale-down cannot remove this member \
+                 while it runs: {error}"
+            ));
         }
         let began = Instant::now();
         let (mut needed_at, mut logged) = (began, None);
@@ -299,7 +304,8 @@ mod tests {
             (true, true, &[(true, Stays), (true, Stays)][..], Stop),
             (true, true, &[(false, StopsLater), (true, Stays)], Stay(1)),
             (true, true, &[(false, Stays), (true, Stays)], Stay(1)),
-            // Two pods are deleted: the higher one stops, and the lower one stays.
+            // Two pods are deleted: the pod with the higher ordinal stops, and the other keeps
+            // running.
             (true, true, &[(true, StopsLater), (true, Stays)], Stop),
             (true, true, &[(true, Stays), (true, Unknown)], Stay(1)),
             // No pod is listed. That means all pods are being deleted, unless DNS is down.

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scheme_must_agree_with_the_tls_option() {
+    fn cluster_url_must_use_https_exactly_when_a_tls_directory_is_given() {
         for (url, tls_dir, is_valid) in [
             ("http://a:1", None, true),
             ("https://a:1", Some("d"), true),

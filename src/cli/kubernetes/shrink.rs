@@ -51,7 +51,7 @@ async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCo
                 continue;
             }
             Ok(false) => {
-                say(&format!("no pod after {name} is a member"));
+                say(&format!("nothing is left to remove: no pod after {name} is a member"));
                 return ExitCode::from(exit::CLEAN);
             }
             Err(failure) => failure,
@@ -65,7 +65,8 @@ async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCo
         }
         if failure.is_lasting || progress.elapsed() > TIMEOUT {
             let code = if failure.is_lasting { exit::CONFIGURATION } else { exit::UNHEALTHY };
-            return complain(code, &format!("the pods after {name} have to stay: {why}"));
+            let why = format!("cannot scale down, so the pods after {name} have to stay: {why}");
+            return complain(code, &why);
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn highest_pod_of_the_set_is_removed_first() {
+    fn scale_down_first_removes_the_member_with_the_highest_pod_ordinal() {
         let members = [(1, "s-3.m.n"), (9, "s-4.m.n"), (7, "s-5.m.n"), (8, "s-6.m.other")].map(
             |(id, host)| Member {
                 id,

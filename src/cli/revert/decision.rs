@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn import_counts_as_used_after_a_commit_or_a_membership_entry() {
+    fn rollback_treats_imported_data_as_modified_after_a_commit_or_a_membership_change() {
         let last = Position { term: 2, index: 30 };
         let import = Outcome { cluster_id: 7, last, members: vec![], store_checksum: Some(1) };
         let entry = |payload| Entry { id: EntryId::default(), payload };

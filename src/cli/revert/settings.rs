@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_that_contradict_the_recorded_settings_are_refused() {
+    fn rollback_refuses_flags_that_contradict_the_settings_the_member_ran_with() {
         let (same, copy, wal) = (Some("/no/data"), Some("/no/original"), Some("/no/wal"));
         // Columns: recorded data directory, recorded WAL directory, given `--wal-dir`, given
         // scheme, expected error.
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_http_is_assumed_only_for_loopback_peers_without_etcd_flags() {
+    fn rollback_assumes_plain_http_only_for_loopback_peers_that_ran_without_etcd_flags() {
         let peer = |id, address: &str| Peer {
             id,
             name: "a".into(),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn recorded_wal_dir_is_ignored_if_missing_or_if_the_data_dir_is_a_copy() {
+    fn rollback_ignores_a_saved_wal_dir_that_is_missing_or_belongs_to_another_data_dir() {
         let root = tempfile::tempdir().unwrap();
         let [data, wal, copy] = ["data", "wal", "copy"].map(|name| root.path().join(name));
         let (data_dir, wal_dir) = (Some(data.clone()), Some(wal.clone()));

@@ -194,8 +194,8 @@ pub(super) async fn skip_rewritten(
         .ok_or_else(|| Status::aborted("the changes since the preview are compacted"))
 }
 
-/// Visits the keys that were written after the revision `after`, up to `now` at least. Returns
-/// false if a compaction has dropped some of these changes.
+/// Calls `visit` for each key written in the revisions `after + 1..=now`, and possibly later ones.
+/// Returns false if a compaction has dropped some of these changes.
 pub(super) async fn written_keys(
     client: &Client<'_>,
     spans: &[Span],
@@ -213,8 +213,8 @@ pub(super) async fn written_keys(
     Ok(is_complete)
 }
 
-/// Visits the keys that were written from `start_revision` up to at least `now`. If a compaction
-/// cancels the watch, returns the compacted revision.
+/// Calls `visit` for each key written since `start_revision`, until the watch has reached the
+/// revision `now`. If a compaction cancels the watch, returns the compacted revision.
 async fn watch(
     client: &Client<'_>,
     Span { key, range_end }: Span,

@@ -31,7 +31,8 @@ pub(super) struct Goals<'a> {
     pub(super) ending: Ending,
 }
 
-/// Classifies the last change to undo or, with `--to`, the change at the target revision.
+/// The kind of the last change that is selected for the undo. With `--to`, the kind of the change
+/// at the target revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     /// The last of the selected changes was itself written by an undo.
@@ -149,9 +150,9 @@ impl Mistakes {
         }
     }
 
-    /// Records a change to undo. The key will get the value of the last earlier change that is not
-    /// undone. For example, if `--by ann` finds writes by ann, bob and ann, the key gets bob's
-    /// value.
+    /// Records a change to undo. The key gets back the value of the preceding write that is kept.
+    /// For example, the users Ann, Bob and Ann again write a key in that order. Undoing Ann's
+    /// writes restores Bob's value.
     fn take_back(&mut self, revision: i64, KeyChange { key, value, previous }: KeyChange) {
         self.revisions = Some((self.revisions.map_or(revision, |(first, _)| first), revision));
         let goal = self.by_key.entry(key).or_default();
@@ -227,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn undo_restores_the_value_of_the_last_earlier_change_that_is_not_undone() {
+    fn undo_restores_the_value_of_the_preceding_write_that_is_kept() {
         // Each letter is a write of the key, from revision 1 on: `s` is selected for the undo, `k`
         // is kept.
         for (writes, earlier_revision, left) in [

@@ -193,7 +193,9 @@ async fn plan(
     // Compare keys and revisions to detect whether the archive belongs to a different cluster.
     // Equal cluster ids prove nothing, because many clusters share an id.
     let evidence = match foreign.or(sample.iter().find(is_foreign).map(|kv| word(&kv.key))) {
-        Some(key) => Some(format!("its key {key} differs, although it is older than that state")),
+        Some(key) => Some(format!(
+            "its key {key} differs from the archive, although the key predates the archived state"
+        )),
         None => (read_at < known.revision).then(|| format!("it is only at revision {read_at}")),
     };
     let address = client.address;

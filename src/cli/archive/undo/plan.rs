@@ -188,8 +188,8 @@ impl Planner {
     }
 }
 
-/// Whether the key's `current` state proves that the cluster did not have the archived state
-/// `earlier` at `revision`.
+/// Whether a key in the cluster contradicts the archive. `current` is the key as the cluster has it
+/// now. `earlier` is the same key as the archive has it at `revision`.
 pub(super) fn contradicts(current: &KeyValue, earlier: Option<&KeyValue>, revision: i64) -> bool {
     if current.mod_revision <= revision {
         return earlier != Some(current);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn planner_passes_the_cases_shared_with_the_console() {
+    fn undo_planner_chooses_the_same_action_for_a_key_as_the_web_console() {
         let cases: Vec<Value> = serde_json::from_str(include_str!("cases.json")).expect("JSON");
         for case in cases {
             let key = case["key"].as_str().expect("a key");
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn key_changed_later_is_skipped_unless_overwrite_is_set() {
+    fn undo_skips_a_key_that_was_written_again_unless_overwrite_is_set() {
         let (old, changed) = (Some(kv("old", 2, 2)), "it has changed since");
         for (earlier, left, current, expected, overwritten, has_returned) in [
             (&old, Left::Revision(5), Some(kv("bad", 2, 5)), "revert", "revert", false),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn key_history_that_contradicts_the_archive_is_detected() {
+    fn undo_detects_a_key_in_the_cluster_that_contradicts_its_archived_state() {
         for (current, earlier, expected) in [
             (kv("new", 3, 6), Some(kv("old", 3, 4)), false),
             (kv("new", 6, 7), Some(kv("old", 3, 4)), false),

@@ -33,10 +33,10 @@ pub(super) fn preview(changes: &[Change], lists_all_keys: bool) -> Result<(), Re
         print(&format!("This will {}.", tally.join(", ")))?;
     }
     for (skip, hint) in [
-        (Skip::ChangedSince, "--overwrite also returns the keys that have changed since."),
+        (Skip::ChangedSince, "--overwrite also restores the keys that have changed since."),
         (
             Skip::Leased,
-            "--include-leased also returns the keys of live leases, which may break locks.",
+            "--include-leased also restores the keys of live leases, which may break locks.",
         ),
     ] {
         if changes.iter().any(|change| change.skip.as_ref() == Some(&skip)) {
