@@ -36,7 +36,8 @@ impl Content {
         let buckets = reader.buckets()?;
         let revision = meta(&reader, &buckets)?.compacted.max(1);
         let mut content = Self { revision, ..Self::default() };
-        let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
+        let keys =
+            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
         reader.walk(keys, &mut |at, value| {
             let (revision, _, deleted) = schema::parse_revision(at)?;
             content.revision = content.revision.max(revision);
@@ -76,7 +77,7 @@ pub(crate) fn revision<S: Source + ?Sized>(source: &S) -> Result<i64, Error> {
     Ok(meta(&reader, &reader.buckets()?)?.compacted)
 }
 
-/// The content of the bucket `meta`.
+/// The content of the bbolt bucket `meta`, which holds the database's metadata.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Meta {
     /// The index of the last log entry that was applied to the database.

@@ -22,15 +22,18 @@ const EMPTY_REVISION: i64 = 1;
 pub struct Export {
     /// The scan over all keys as of the oldest exported revision.
     scan: LiveScan,
-    /// The revisions to export after the revision of `scan`.
+    /// The revisions whose changes are exported after `scan` has exported the initial state of the
+    /// keys.
     history: RangeInclusive<i64>,
-    /// The part of `history` that the current pass has yet to write.
+    /// The revisions in `history` that the export's current pass over the store has not written
+    /// yet.
     history_left: RangeInclusive<i64>,
     /// The compaction revision to record in the file. It is recorded only if it is positive.
     compacted: i64,
     /// The leases, ordered by id as in the file.
     leases: Vec<LeaseState>,
-    /// The progress of writing the leases. `None` until the current pass has written all keys.
+    /// The progress of writing the leases. `None` until the export's current pass over the store
+    /// has written all keys.
     tail: Option<Tail>,
     /// The buckets for users and roles.
     auth: [(&'static str, schema::Entries); 3],
@@ -56,7 +59,8 @@ struct Tail {
 
 #[derive(Debug)]
 enum Stage {
-    /// The first pass. It only counts pages, to compute the meta pages at the front of the file.
+    /// The export's first pass over the store. It only counts pages, to compute the meta pages at
+    /// the front of the file.
     Measure,
     Write(Meta),
     Done(Meta),
@@ -144,7 +148,7 @@ impl Export {
                 self.stage = Stage::Done(end);
             }
             (Stage::Measure | Stage::Write(_), None) => {}
-            (Stage::Done(_), _) => unreachable!("a finished export has returned above"),
+            (Stage::Done(_), _) => unreachable!("`step` returns early once the export is done"),
         }
         let Some(bytes) = &mut self.pages.bytes else { return Ok(Some(Bytes::new())) };
         // Preallocate the next part, which will have a similar length, to avoid reallocations.

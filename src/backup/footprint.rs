@@ -13,7 +13,8 @@ use super::{check, schema};
 pub(crate) struct Size {
     pub(crate) versions: u64,
     pub(crate) bytes: u64,
-    /// How many of `bytes` belong to keys. The index holds a second copy of the keys.
+    /// The part of `bytes` that keys take up. It is counted separately because the store's index
+    /// holds a second copy of each key.
     pub(crate) key_bytes: u64,
 }
 
@@ -36,8 +37,8 @@ pub(crate) struct Footprint {
     pub(crate) history: Size,
     /// The size without history.
     pub(crate) live: Size,
-    /// An upper bound of the size without history, over all revisions. Loading the database
-    /// temporarily needs this much memory, even if the history is dropped.
+    /// An upper bound on the largest size that the live data had at any revision. Loading the
+    /// database temporarily needs this much memory, even if the history is dropped.
     pub(crate) peak: Size,
     pub(crate) keys: u64,
     pub(crate) leases: u64,
@@ -76,9 +77,10 @@ impl Footprint {
         }
     }
 
-    /// Measures the bucket of keys. The keys are partitioned by hash into `shares` parts, and the
-    /// sizes without history cover only part `number`. The returned flag is false if that part
-    /// exceeds `keys_max` keys, in which case those sizes are incomplete.
+    /// Measures the key versions in the database. To bound memory, the keys are hashed into
+    /// `shares` partitions, and the `live` and `peak` sizes count only the partition with index
+    /// `number`. Also returns whether those two sizes are complete, which requires that the
+    /// partition has at most `keys_max` keys.
     fn of_share<S: Source + ?Sized>(
         source: &S,
         (number, shares): (u64, u64),
@@ -87,7 +89,8 @@ impl Footprint {
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let revision = check::meta(&reader, &buckets)?.compacted.max(1);
-        let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
+        let keys =
+            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
         let mut found = Self { revision, ..Self::default() };
         let mut is_complete = true;
         let mut sizes = HashMap::<u64, u64>::new();
@@ -150,7 +153,7 @@ mod tests {
     const DATABASE: &[u8] = include_bytes!("../etcd/data_dir/testdata/member/snap/db");
 
     #[test]
-    fn footprint_is_the_same_when_measured_in_several_passes() {
+    fn memory_estimate_of_a_backup_is_the_same_in_one_pass_or_several() {
         let whole = Footprint::of(DATABASE, usize::MAX).expect("reads");
         assert_eq!((whole.keys, whole.leases, whole.users, whole.revision), (5, 1, 3, 15));
         assert!(whole.live.bytes < whole.peak.bytes && whole.peak.bytes < whole.history.bytes);

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pinned_database_does_not_see_later_commits() {
+    fn reader_of_a_live_etcd_database_does_not_see_commits_made_after_it_opened() {
         let before: &[u8] = include_bytes!("../etcd/data_dir/testdata/before-users.db");
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, before).expect("writes");

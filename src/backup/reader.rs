@@ -246,7 +246,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
     ) -> Result<(), Error> {
         let damaged = |what| Error::Damaged { page: number, what };
         if depth_left == 0 {
-            return Err(damaged("the tree is too deep"));
+            return Err(damaged("the B+ tree exceeds the maximum depth"));
         }
         let page = self.page(number)?;
         match flags(&page) {
@@ -259,7 +259,8 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
                     let element = HEADER_BYTES + at * BRANCH_ELEMENT_BYTES;
                     let child = page.get(element + 8..element + BRANCH_ELEMENT_BYTES);
                     let child = child.and_then(|bytes| bytes.first_chunk());
-                    let child = child.ok_or_else(|| damaged("its elements overrun the page"))?;
+                    let child =
+                        child.ok_or_else(|| damaged("the page's elements overrun its end"))?;
                     self.walk_page(u64::from_le_bytes(*child), depth_left - 1, visit)?;
                 }
                 Ok(())
@@ -318,7 +319,7 @@ fn leaf(
     for at in 0..count(page) {
         let from = HEADER_BYTES + at * LEAF_ELEMENT_BYTES;
         if from + LEAF_ELEMENT_BYTES > page.len() {
-            return Err(damaged("its elements overrun the page"));
+            return Err(damaged("the page's elements overrun its end"));
         }
         let [flags, offset, key_bytes, value_bytes] =
             [0, 4, 8, 12].map(|place| word(page, from + place));

@@ -48,7 +48,7 @@ impl Backup {
         let buckets = reader.buckets()?;
         let mut revision = check::meta(&reader, &buckets)?.compacted.max(1);
         let keys_at =
-            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
+            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
         let (mut keys, mut deleted) = (ForeignVersions::default(), Deleted::new());
         reader.walk(keys_at, &mut |at, value| {
             let (main, sub, is_deletion) = schema::parse_revision(at)?;
@@ -78,7 +78,8 @@ impl Backup {
     pub(crate) fn bump(self, revisions: u64) -> Result<Self, Error> {
         let revision = self.revision.checked_add_unsigned(revisions);
         let revision = revision.filter(|revision| *revision <= REVISION_MAX);
-        let revision = revision.ok_or(Error::Content("its revision is too high for the bump"))?;
+        let revision = revision
+            .ok_or(Error::Content("the revision bump would exceed the maximum revision"))?;
         let deleted = self.deleted.filter(|_| revisions == 0);
         Ok(Self { revision, deleted, ..self })
     }

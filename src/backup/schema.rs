@@ -11,7 +11,7 @@ use crate::proto::{authpb, mvccpb};
 
 use super::reader::Error;
 
-/// The buckets, in the order of their names.
+/// The names of the buckets in etcd's database, in alphabetical order.
 pub(super) const AUTH: &str = "auth";
 pub(crate) const ROLES: &str = "authRoles";
 pub(super) const USERS: &str = "authUsers";

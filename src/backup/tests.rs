@@ -77,7 +77,7 @@ fn all(store: &Store) -> Vec<KeyValue> {
 }
 
 #[test]
-fn export_is_deterministic_and_page_aligned() {
+fn backup_export_is_deterministic_and_page_aligned() {
     for size in [0, 1, 3000] {
         let machine = filled(size);
         let file = exported(&machine, usize::MAX);
@@ -87,7 +87,7 @@ fn export_is_deterministic_and_page_aligned() {
 }
 
 #[test]
-fn export_and_import_round_trip() {
+fn backup_export_and_import_round_trip() {
     for size in [0, 1, 60, 3000] {
         let mut machine = filled(size);
         for deleted_last in [false, true] {
@@ -118,7 +118,7 @@ fn export_and_import_round_trip() {
 }
 
 #[test]
-fn users_and_roles_are_imported() {
+fn users_and_roles_are_imported_from_a_backup() {
     let mut machine = filled(3);
     let name = |name: &str| name.to_owned();
     let permission =
@@ -202,7 +202,7 @@ fn damaged_backup_is_refused() {
 }
 
 #[test]
-fn last_exported_row_has_the_store_revision_after_a_deletion() {
+fn last_row_of_a_backup_has_the_current_revision_even_after_a_deletion() {
     let mut machine = filled(3);
     for key in ["key/00001", "key/00000", "key/00002"] {
         let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };
@@ -219,7 +219,7 @@ fn last_exported_row_has_the_store_revision_after_a_deletion() {
 }
 
 #[test]
-fn permissions_on_one_range_are_merged() {
+fn backup_reader_merges_a_roles_permissions_for_the_same_key_range() {
     use authpb::permission::Type::{Read, Readwrite, Write};
     for (kinds, united) in [
         ([Read, Write], PermissionKind::ReadWrite),
@@ -243,7 +243,7 @@ fn permissions_on_one_range_are_merged() {
 }
 
 #[test]
-fn revision_bump_keeps_the_keys_and_compacts_at_the_new_revision() {
+fn restore_with_a_revision_bump_keeps_the_keys_and_compacts_at_the_new_revision() {
     let read = || Backup::read(OF_ETCD).expect("a sound file");
     let mut store = SnapshotLoader::new();
     read().bump(1000).expect("room").write(|chunk| store.chunk(&chunk)).expect("a store");
@@ -254,7 +254,7 @@ fn revision_bump_keeps_the_keys_and_compacts_at_the_new_revision() {
 }
 
 #[test]
-fn database_without_a_hash_is_read_and_its_structure_checked() {
+fn backup_without_a_trailing_hash_is_read_and_its_structure_checked() {
     let database = &OF_ETCD[..OF_ETCD.len() - 32];
     let keys = |file| imported(file).map(|store| all(&store)).expect("a store");
     assert_eq!(keys(database), keys(OF_ETCD));
@@ -293,7 +293,7 @@ fn error_for_a_compressed_backup_names_the_format() {
 
 /// A valid hash does not prove valid content: someone may have edited the file and rehashed it.
 #[test]
-fn corrupt_file_with_valid_hash_does_not_panic() {
+fn reading_a_corrupt_backup_with_a_valid_hash_does_not_panic() {
     let small = exported(&filled(60), 100);
     let databases = [&OF_ETCD[..OF_ETCD.len() - 32], &small];
     let mut state = 1_u64;
@@ -329,7 +329,7 @@ fn watched(store: &Store, revision: i64) -> Result<Vec<bytes::Bytes>, i64> {
 }
 
 #[test]
-fn watch_after_restore_gets_exactly_the_deletions_of_the_last_revision() {
+fn deletions_in_a_backups_last_revision_can_be_watched_after_a_restore() {
     use crate::kv::{RequestOp, TxnRequest};
     let delete = |key: &'static str| {
         RequestOp::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })
@@ -359,7 +359,7 @@ fn watch_after_restore_gets_exactly_the_deletions_of_the_last_revision() {
 }
 
 #[test]
-fn remaining_time_of_a_lease_is_not_exported() {
+fn backup_omits_the_remaining_time_of_a_lease() {
     use prost::Message;
     let state = crate::kv::LeaseState { id: LeaseId(7), ttl_s: 600, remaining_s: 20 };
     let row = schema::Lease::decode(&schema::lease(state)[..]).expect("decodes");
@@ -367,7 +367,7 @@ fn remaining_time_of_a_lease_is_not_exported() {
 }
 
 #[test]
-fn only_backups_written_by_raft_node_yield_a_cluster_record() {
+fn cluster_id_and_members_are_read_only_from_backups_that_raft_node_wrote() {
     let text = r#"{"id":9,"peers":[{"id":4,"name":"a","address":"a:1","is_learner":false}]}"#;
     let cluster: Cluster = serde_json::from_str(text).expect("is the first format");
     assert_eq!(cluster.entry_of_backup(), ("raftNodeCluster1", text.into()));

@@ -96,7 +96,7 @@ impl Tree {
         self.add(0, Element { key: key.to_vec(), value }, pages);
     }
 
-    /// Appends a row to the bucket of keys.
+    /// Appends a key version to the tree that stores etcd's keys.
     pub(super) fn push_change(
         &mut self,
         key: Vec<u8>,
@@ -115,7 +115,8 @@ impl Tree {
         let mut at = 0;
         loop {
             let level = &self.levels[at];
-            // If a level has written no page yet, its pending page is the root.
+            // If this level of the tree has written no page yet, all its elements fit into one
+            // page, which becomes the root.
             if level.written == 0 {
                 return write(std::mem::take(&mut self.levels[at]).elements, pages);
             }
@@ -150,7 +151,8 @@ impl Tree {
         }
     }
 
-    /// Writes the page of a level, unless it is empty, and adds it to the level above.
+    /// Writes the pending page of tree level `at`, and adds a reference to that page to the parent
+    /// level. Does nothing if the page is empty.
     fn flush(&mut self, at: usize, pages: &mut Pages) {
         let level = &mut self.levels[at];
         let elements = std::mem::take(&mut level.elements);
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_small_for_any_size_of_values() {
+    fn bbolt_padding_stays_below_ten_percent_for_any_value_size() {
         for value_bytes in [700, 1400, 2048, 3000, 4096, 9000, 70_000] {
             let (file, rows) = (check(&[(17, value_bytes); 300]), 300 * (33 + value_bytes));
             assert!(file < rows + rows / 10, "{file} bytes for values of {value_bytes}");
@@ -289,7 +291,7 @@ mod tests {
     /// Tests the numbers of leaves at which a branch page becomes full. A branch holds 123 keys of
     /// 17 bytes (the length of a revision key), or 4 keys of 1000 bytes.
     #[test]
-    fn tree_is_valid_for_every_number_of_leaves() {
+    fn written_bbolt_tree_is_valid_for_every_number_of_leaves() {
         for leaves in (0..260).chain([15_006, 15_007, 15_008, 15_130]) {
             check(&vec![(17, 4000); leaves]);
         }
@@ -300,7 +302,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn tree_is_valid_for_any_row_sizes(sizes in vec((8..5000_usize, 0..5000_usize), 0..40)) {
+        fn written_bbolt_tree_is_valid_for_any_row_sizes(
+            sizes in vec((8..5000_usize, 0..5000_usize), 0..40)
+        ) {
             check(&sizes);
         }
     }
