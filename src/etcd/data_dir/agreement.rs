@@ -52,10 +52,10 @@ impl Offer {
         }
         let candidates = offers().filter(|offer| offer.is_candidate);
         let best = candidates.max_by_key(|offer| (offer.last, Reverse(offer.member_id)));
-        // Do not import if two or more voters have a newer log than this member. A single voter may
-        // be ahead yet unable to import, because an uncommitted entry changes its role. Membership
-        // changes one member at a time, so two such voters prove that this member lacks a committed
-        // entry.
+        // Do not import if two or more voters have a newer log than this member. One such voter is
+        // harmless: an uncommitted change of its role may have excluded it from importing. But only
+        // one member's role can change at a time. So if two voters are ahead, this member lacks a
+        // committed entry.
         let is_ahead = |voter: &&Member| {
             offers().any(|offer| offer.member_id == voter.id && offer.last > self.last)
         };
@@ -64,9 +64,9 @@ impl Offer {
     }
 }
 
-/// Whether a majority of the `voters` lacks an entry that one member's etcd data record as
-/// `committed`. Raft never produces this state. It means that those voters were restored or rolled
-/// back, so their logs are not comparable with that member's log.
+/// Whether a majority of the `voters` lacks the entry at position `committed`, which one etcd
+/// member has recorded as committed. Raft never loses a committed entry, so this means that those
+/// voters were restored or rolled back, so their logs are not comparable with that member's log.
 pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offer]) -> bool {
     let lacks = |voter: &&Member| {
         others.iter().any(|offer| offer.member_id == voter.id && offer.last < committed)
@@ -74,19 +74,19 @@ pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offe
     voters.iter().filter(lacks).count() > voters.len() / 2
 }
 
-/// The cluster that an import has formed.
+/// The raft-node cluster that was created by importing etcd's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// etcd's cluster id, which the new cluster keeps.
     pub cluster_id: u64,
-    /// The end of the log that was imported.
+    /// The position of the last entry in the imported etcd log.
     pub last: Position,
     pub members: Vec<Successor>,
     /// A checksum that identifies the imported store. Earlier releases do not record it.
     pub store_checksum: Option<u32>,
 }
 
-/// The member that replaces an etcd member.
+/// The raft-node member that replaces an etcd member in a migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
     pub etcd_id: u64,
@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn stale_voter_does_not_import_after_the_other_voters_were_replaced() {
+    fn voters_etcd_data_are_not_imported_if_two_other_voters_have_newer_logs() {
         let removed = |id| Offer { is_candidate: false, ..offer(id, 2, 20) };
         assert_eq!(importers(&[1, 2, 3], &[offer(1, 2, 9), removed(2), removed(3)]), [0; 0]);
         assert_eq!(importers(&[1, 2, 3], &[offer(1, 2, 19), offer(2, 2, 19), removed(3)]), [1]);
     }
 
     #[test]
-    fn members_data_are_outvoted_if_a_majority_lacks_their_last_committed_entry() {
+    fn import_detects_when_a_majority_lacks_an_entry_that_one_member_committed() {
         let committed = Position { term: 3, index: 10 };
         for (ids, others, expected) in [
             (&[1, 2, 3][..], [offer(2, 1, 3), offer(3, 1, 3)], true),

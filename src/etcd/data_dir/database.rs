@@ -58,7 +58,7 @@ pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
         let membership = summary.membership.insert(Membership::default());
         for json in rows(schema::MEMBERS)?.values() {
             let member: Member = serde_json::from_slice(json)
-                .map_err(|_| Error::Content("a member cannot be decoded"))?;
+                .map_err(|_| Error::Content("a member record cannot be decoded"))?;
             membership.members.insert(member.id, member);
         }
         let removed = rows(schema::REMOVED_MEMBERS)?;
@@ -106,7 +106,8 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
         revision: compacted.max(EMPTY_REVISION),
         horizon: if history == History::Kept { compacted } else { i64::MAX },
     };
-    let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
+    let keys =
+        buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
     reader.walk(keys, &mut |at, value| versions.push(at, value))?;
     let leases = restore::leases(&reader, &buckets)?;
     let auth = restore::auth(&reader, &buckets)?;

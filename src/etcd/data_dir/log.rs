@@ -24,7 +24,8 @@ pub(super) struct Log {
     pub(super) earlier_changes: Vec<Entry>,
     snapshot: Position,
     applied: u64,
-    /// The index before `entries`: the lower of `snapshot` and `applied`.
+    /// The log index just before the first of `entries`. It is the snapshot's index or the applied
+    /// index, whichever is lower.
     base: u64,
     /// The term of the entry at `base`, if it is known.
     base_term: Option<u64>,
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn received_snapshot_discards_later_entries_of_any_term() {
+    fn received_snapshot_in_etcds_wal_discards_later_entries_of_any_term() {
         for stale_term in [1, 3] {
             let log = read((2, 4), 4, &[entries(stale_term, 1..=6), mark(2, 4), commit(4)]);
             assert_eq!((unapplied(&log), log.last()), (vec![], Position { term: 2, index: 4 }));
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn locally_taken_snapshot_does_not_discard_later_entries() {
+    fn local_snapshot_in_etcds_wal_does_not_discard_later_entries() {
         for applied in [3, 4] {
             let log = read((2, 4), applied, &[entries(2, 1..=5), commit(4), mark(2, 4)]);
             assert_eq!(unapplied(&log), [(2, 4), (2, 5)][applied as usize - 3..]);
@@ -213,13 +214,13 @@ mod tests {
     }
 
     #[test]
-    fn overwriting_an_entry_before_the_snapshot_discards_all_later_entries() {
+    fn overwrite_in_etcds_wal_discards_later_entries_even_if_a_snapshot_covers_it() {
         let records = [entries(1, 1..=6), entries(2, 3..=4), commit(4), mark(2, 4)];
         assert_eq!(unapplied(&read((2, 4), 4, &records)), []);
     }
 
     #[test]
-    fn snapshot_takes_effect_only_once_it_is_recorded_and_committed() {
+    fn import_uses_a_snapshot_only_if_etcds_wal_records_it_as_committed() {
         let records = [entries(1, 1..=6), commit(2), mark(2, 4), commit(4)];
         let confirms = |count| read((2, 4), 4, &records[..count]).confirms_snapshot();
         assert_eq!([2, 3, 4].map(confirms), [false, false, true]);
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn received_snapshot_without_its_database_is_reported_as_a_gap() {
+    fn import_reports_missing_entries_if_a_received_snapshot_lacks_its_database() {
         let log = read((2, 4), 2, &[entries(1, 1..=6), mark(2, 4), commit(4)]);
         assert_eq!(log.check(), Err(GAP));
     }

@@ -73,9 +73,11 @@ pub(super) enum LearnerLimit {
 /// learner as a voter. Later releases still list it as a learner.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Evidence<'a> {
-    /// The release is 3.4, which lists every updated learner as a voter.
+    /// The data are from etcd 3.4, which lists a learner as a voter after any `MemberUpdate` of
+    /// that learner.
     OldRelease,
-    /// The database has applied the change, and records these voters and learners.
+    /// etcd has applied the membership change to its database, which records these voters and
+    /// learners.
     Applied(&'a ConfState),
     Unapplied,
 }
@@ -171,7 +173,9 @@ impl Membership {
                     return Ok(());
                 }
                 Evidence::Unapplied if self.members.values().any(is_affected) => {
-                    return Err("etcd's releases differ on the role of a learner that was updated");
+                    return Err(
+                        "etcd's releases differ on whether a learner that was updated is a voter",
+                    );
                 }
                 Evidence::Unapplied | Evidence::OldRelease => {}
             }
@@ -246,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn membership_change_after_a_learner_update_needs_evidence_from_the_database() {
+    fn import_takes_member_roles_from_etcds_database_after_a_learner_was_updated() {
         let changes = [LEARNER, UPDATE, SECOND_LEARNER, PROMOTE];
         let older = ConfState { voters: vec![], learners: vec![2, 3], auto_leave: false };
         assert_eq!(judged(&changes, Evidence::Applied(&older)), Ok(vec![(2, true), (3, true)]));
@@ -260,18 +264,18 @@ mod tests {
     }
 
     #[test]
-    fn second_learner_is_accepted_only_after_the_first_is_promoted() {
+    fn import_applies_the_addition_of_a_second_learner_only_after_the_first_is_promoted() {
         assert_eq!(after(&[LEARNER, SECOND_LEARNER]), [(2, true)]);
         assert_eq!(after(&[LEARNER, PROMOTE, SECOND_LEARNER]), [(2, false), (3, true)]);
     }
 
     #[test]
-    fn updated_learner_cannot_be_promoted_in_etcd_3_4() {
+    fn import_from_etcd_3_4_ignores_the_promotion_of_a_learner_after_a_member_update() {
         assert_eq!(after(&[LEARNER, UPDATE, PROMOTE, SECOND_LEARNER]), [(2, true), (3, true)]);
     }
 
     #[test]
-    fn removed_id_is_not_added_again() {
+    fn import_ignores_a_logged_addition_of_a_removed_member_id() {
         assert_eq!(after(&[LEARNER, (ConfChange::REMOVE, 2, ""), LEARNER]), []);
     }
 }

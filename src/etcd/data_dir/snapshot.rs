@@ -96,6 +96,6 @@ struct Cluster {
 #[serde(rename_all = "camelCase")]
 struct MemberFiles {
     raft_attributes: File,
-    /// The file with the member's name. `None` until the member has run.
+    /// The v2 store entry that holds the member's name. `None` until the member has run.
     attributes: Option<File>,
 }

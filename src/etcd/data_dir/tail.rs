@@ -22,7 +22,7 @@ use super::replay::may_list_twice;
 use crate::backup::cluster::{Cluster, Peer};
 use crate::backup::schema;
 
-/// The entries after the last one that is known to be committed.
+/// The log entries after the last known commit index, translated to etcd's format.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     pub(super) entries: Vec<Entry>,

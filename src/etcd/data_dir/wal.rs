@@ -51,7 +51,8 @@ impl Segments {
         &self.0.last().expect("there is at least one").path
     }
 
-    /// The last entry. Usually reads the newest segment only.
+    /// The position of the last entry in etcd's log. Finding it usually requires reading only the
+    /// newest segment.
     pub(super) fn last_entry(&self) -> Result<Position, Error> {
         for from in (0..self.0.len()).rev() {
             let mut last = None;

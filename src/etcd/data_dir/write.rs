@@ -24,7 +24,7 @@ use crate::backup::export::Export;
 const KEYS_PER_STEP: usize = 1000;
 const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
-/// The content of a directory that is not written yet.
+/// The content of an etcd data directory that a rollback is about to write.
 #[derive(Debug)]
 pub(crate) struct NewDirectory {
     /// The members as of `committed`.
@@ -120,7 +120,7 @@ fn create(
     sync_parent(path)
 }
 
-/// The tree in which etcd keeps its members up to 3.5.
+/// Builds the JSON tree of the v2 store, in which etcd 3.5 and earlier keep the member list.
 fn v2_store(cluster: &Cluster) -> Value {
     let members = cluster.peers.iter().map(|peer| {
         let path = format!("/0/members/{:x}", peer.id);

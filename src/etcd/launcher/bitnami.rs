@@ -68,7 +68,9 @@ pub(super) fn translate(translation: &mut Translation, environment: &Environment
         if members::has_data(Path::new(&members::data_dir(translation))) {
             translation.warnings.push(format!("{FROM_SNAPSHOT} is ignored: the member has data"));
         } else if !is_set(&"RAFT_RESTORE") {
-            translation.fail(format!("{FROM_SNAPSHOT} is refused: name the file in RAFT_RESTORE"));
+            translation.fail(format!(
+                "{FROM_SNAPSHOT} is refused: set RAFT_RESTORE to the path of the snapshot file"
+            ));
         }
     }
 }
@@ -93,7 +95,7 @@ fn data_dir(translation: &mut Translation, volume: &Path) {
         translation.default_to("data-dir", &shown, LABEL);
     } else {
         let reason =
-            format!("it has no data, but {shown} does. Use that directory, or move it away");
+            format!("that directory has no data, but {shown} does. Use {shown}, or move it away");
         translation.refuse("data-dir", &reason);
     }
 }

@@ -1,4 +1,4 @@
-//! Settings whose meaning depends on the files that a member finds.
+//! Tests of the launcher settings whose effect depends on the files that already exist on disk.
 
 use std::fs;
 
@@ -34,7 +34,7 @@ fn launched(root: &TempDir, line: &str) -> Result<NodeConfig, String> {
 }
 
 #[test]
-fn stale_initial_cluster_is_refused_only_if_the_member_has_no_data() {
+fn launcher_refuses_a_stale_initial_cluster_flag_only_if_the_member_has_no_data() {
     let root = root(&["used/member"]);
     let flags = "--name=a --peer-auto-tls --listen-peer-urls=https://0.0.0.0:1 \
                  --initial-advertise-peer-urls=https://a:1";
@@ -62,7 +62,7 @@ fn advertised_peer_url_defaults_to_a_non_loopback_listen_url() {
 }
 
 #[test]
-fn all_peer_urls_of_one_scheme_are_served() {
+fn launcher_listens_on_all_peer_urls_that_have_the_same_scheme() {
     let line = "--listen-peer-urls=http://127.0.0.1:1,https://10.0.0.1:2,http://10.0.0.1:1 \
                 --initial-advertise-peer-urls=http://10.0.0.1:1";
     let config = launched(&root(&[]), line).unwrap();
@@ -72,7 +72,7 @@ fn all_peer_urls_of_one_scheme_are_served() {
 }
 
 #[test]
-fn etcd_start_from_snapshot_variable_needs_raft_restore_on_an_empty_member() {
+fn launcher_refuses_to_start_an_empty_member_from_a_snapshot_without_raft_restore() {
     let root = root(&["used/member"]);
     let start = |rest: &str| launched(&root, &format!("ETCD_START_FROM_SNAPSHOT=yes {rest}"));
     start("--data-dir=~/new").unwrap_err();
@@ -81,7 +81,7 @@ fn etcd_start_from_snapshot_variable_needs_raft_restore_on_an_empty_member() {
 }
 
 #[test]
-fn empty_data_dir_is_not_used_while_the_bitnami_volume_has_data() {
+fn launcher_does_not_use_an_empty_data_dir_while_the_bitnami_volume_has_data() {
     let directory = |root: &TempDir, line: &str| {
         let found = launched(root, line).map(|full| full.etcd_data_dir.expect("it is set"));
         found.ok().map(|path| path.strip_prefix(root).expect("below").display().to_string())
@@ -100,7 +100,7 @@ fn empty_data_dir_is_not_used_while_the_bitnami_volume_has_data() {
 }
 
 #[test]
-fn bitnamis_configuration_file_replaces_the_variables() {
+fn launcher_prefers_bitnamis_config_file_to_the_etcd_variables() {
     let root = root(&["opt/bitnami/etcd/conf"]);
     fs::write(root.path().join("opt/bitnami/etcd/conf/etcd.yaml"), "name: file").unwrap();
     let config = launched(&root, &format!("{BITNAMI} ETCD_NAME=variable")).unwrap();
@@ -111,7 +111,7 @@ fn bitnamis_configuration_file_replaces_the_variables() {
 }
 
 #[test]
-fn unix_peer_url_of_a_single_member_becomes_a_private_loopback_port() {
+fn launcher_replaces_a_single_members_unix_peer_socket_with_a_loopback_port() {
     let own = "--name=a --listen-peer-urls=unixs://127.0.0.1:8003 --force-new-cluster \
                --initial-advertise-peer-urls=unixs://127.0.0.1:8003 \
                --initial-cluster=a=unixs://127.0.0.1:8003";
@@ -122,7 +122,7 @@ fn unix_peer_url_of_a_single_member_becomes_a_private_loopback_port() {
 }
 
 #[test]
-fn revert_flag_takes_an_optional_backup_path_and_excludes_other_actions() {
+fn launcher_parses_the_revert_flag_with_or_without_a_backup_path() {
     let action = |line: &str| {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         match launch_in(Path::new("/no"), &arguments, Environment::new()).ok()? {

@@ -58,9 +58,13 @@ pub(super) fn translate(
     peers.extend(initial_members.iter().map(|(name, url)| format!("{}={url}", member_id(name))));
     translation.set("RAFT_PEERS", url::join(peers));
     if is_unlisted && has_data {
-        translation.warn(INITIAL_CLUSTER, " lacks this member: the stored member list is used");
+        translation.warn(
+            INITIAL_CLUSTER,
+            " lacks this member, so the member list in the data directory is used",
+        );
     } else if is_unlisted {
-        translation.refuse(INITIAL_CLUSTER, &format!("it lacks this member, --name={name:?}"));
+        translation
+            .refuse(INITIAL_CLUSTER, &format!("it lacks this member, whose --name is {name:?}"));
     }
 
     let is_existing = translation.parse("initial-cluster-state", |state| match state {
@@ -126,7 +130,8 @@ fn replace_peer_socket(translation: &mut Translation, name: &str) {
     {
         return;
     }
-    translation.warn(LISTEN, " is a Unix socket: this member runs alone, and no other can join it");
+    translation
+        .warn(LISTEN, " is a Unix socket, so no other member can join this member's cluster");
     for flag in [LISTEN, "initial-advertise-peer-urls", INITIAL_CLUSTER] {
         translation.unset(flag);
     }
@@ -198,7 +203,8 @@ fn own_url(
     own
 }
 
-/// Changes the URLs of the `others` to the scheme of the `own` URL, and drops duplicate addresses.
+/// Gives the other members' URLs the same scheme as this member's URL, and drops duplicate
+/// addresses.
 fn without_stale_parts(others: Vec<(String, Url)>, own: &Url) -> Vec<(String, Url)> {
     let mut kept: Vec<(String, Url)> = Vec::new();
     for (name, mut url) in others {

@@ -86,7 +86,7 @@ pub(crate) struct RevertFlags {
     pub(crate) native_dir: Option<PathBuf>,
 }
 
-/// The settings of a command that starts no member.
+/// The settings for `--check` or `--revert`, which run without starting a member.
 #[derive(Debug)]
 pub struct DryRun {
     pub(crate) action: Action,

@@ -45,8 +45,10 @@ fn advertise(translation: &mut Translation, listen: &[Url]) {
     for mut url in urls.into_iter().filter(|url| url.port != 0).map(Url::dialable) {
         if !is_served(url.is_https) && (url.is_https || is_served(true)) {
             url.is_https = !url.is_https;
-            translation
-                .warn(FLAG, &format!(": {url} is advertised, since only that scheme is served"));
+            translation.warn(
+                FLAG,
+                &format!(": advertising {url} instead, to match the scheme of the listen URLs"),
+            );
         }
         advertised.push(url.to_string());
     }

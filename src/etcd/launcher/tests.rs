@@ -57,7 +57,7 @@ const THREE: &str = "--initial-cluster a=http://a:2380,b=http://b:2380,c=http://
     --listen-peer-urls http://0.0.0.0:2380";
 
 #[test]
-fn defaults_are_those_of_etcd() {
+fn launcher_uses_etcds_defaults_for_unset_flags() {
     let plain = config("");
     assert_eq!((plain.node_name.as_str(), &*plain.cluster_token), ("default", "etcd-cluster"));
     assert_eq!(plain.client_listen.to_string(), "127.0.0.1:2379");
@@ -88,7 +88,7 @@ fn all_spellings_of_a_flag_give_the_same_configuration() {
 }
 
 #[test]
-fn flags_override_variables_and_other_raft_variables_still_apply() {
+fn launcher_prefers_flags_to_variables_but_keeps_unrelated_raft_variables() {
     let config = config("ETCD_NAME=b --name a RAFT_DATA_DIR=/data RAFT_BACKUP_DIR=/b ETCD_NAEM=c");
     assert_eq!(config.data_dir.to_str(), Some("a.etcd/raft-node"));
     assert!(config.backups.is_some());
@@ -96,7 +96,7 @@ fn flags_override_variables_and_other_raft_variables_still_apply() {
 }
 
 #[test]
-fn kubeadm_init_flags_are_translated() {
+fn launcher_translates_the_etcd_flags_of_kubeadm_init() {
     let config = config(&format!("{KUBEADM} --initial-cluster=cp1=https://10.0.0.1:2380"));
     assert_eq!(config.more_client_listen[0].address.to_string(), "10.0.0.1:2379");
     assert!(config.more_client_listen[0].tls && !config.metrics_listen[0].tls);
@@ -109,7 +109,7 @@ fn kubeadm_init_flags_are_translated() {
 }
 
 #[test]
-fn kubeadm_join_never_forms_a_cluster() {
+fn member_with_the_flags_of_kubeadm_join_never_bootstraps_a_new_cluster() {
     let config = config(&format!(
         "{KUBEADM} --initial-cluster=cp0=https://10.0.0.9:2380,cp1=https://10.0.0.1:2380 \
          --initial-cluster-state=existing"
@@ -119,7 +119,7 @@ fn kubeadm_join_never_forms_a_cluster() {
 }
 
 #[test]
-fn milvus_settings_are_translated() {
+fn launcher_translates_the_etcd_settings_of_milvus() {
     let config = config(
         "ETCD_AUTO_COMPACTION_MODE=revision ETCD_AUTO_COMPACTION_RETENTION=1000 \
          ETCD_QUOTA_BACKEND_BYTES=4294967296 ETCD_SNAPSHOT_COUNT=50000 \
@@ -132,7 +132,7 @@ fn milvus_settings_are_translated() {
 }
 
 #[test]
-fn apisix_settings_for_the_bitnami_image_are_translated() {
+fn launcher_translates_the_bitnami_etcd_settings_of_apisix() {
     let config = config(
         "ETCD_ENABLE_V2=true ALLOW_NONE_AUTHENTICATION=yes \
          ETCD_ADVERTISE_CLIENT_URLS=http://0.0.0.0:2379",
@@ -146,7 +146,7 @@ fn apisix_settings_for_the_bitnami_image_are_translated() {
 }
 
 #[test]
-fn bitnami_password_is_passed_on_and_never_shown() {
+fn launcher_passes_on_the_bitnami_root_password_without_printing_it() {
     let line = "ETCD_ROOT_PASSWORD='hunter2' ALLOW_NONE_AUTHENTICATION=no";
     let config = config(line);
     assert_eq!(config.root_password, Some(RootPassword::Text("'hunter2'".to_owned())));
@@ -156,7 +156,7 @@ fn bitnami_password_is_passed_on_and_never_shown() {
 }
 
 #[test]
-fn kubeasz_flags_serve_both_https_and_http() {
+fn launcher_enables_both_https_and_http_for_the_etcd_flags_of_kubeasz() {
     let config = config(
         "--listen-client-urls=http://127.0.0.1:2379,https://10.0.0.1:2379 --cert-file=/c \
          --key-file=/k --trusted-ca-file=/ca --wal-dir=/no/wal --max-request-bytes=10485760 \
@@ -172,7 +172,7 @@ fn kubeasz_flags_serve_both_https_and_http() {
 }
 
 #[test]
-fn kubespray_variables_are_translated() {
+fn launcher_translates_the_etcd_variables_of_kubespray() {
     let config = config(
         "ETCD_ELECTION_TIMEOUT=5000 ETCD_HEARTBEAT_INTERVAL=250 ETCD_PROXY=off ETCD_METRICS=basic \
          ETCD_LOG_LEVEL=fatal ETCD_LOGGER=zap ETCD_UNSUPPORTED_ARCH=arm64 ETCD_AUTH_TOKEN_TTL=60 \
@@ -218,7 +218,7 @@ fn tls_flags_apply_only_with_an_https_url() {
 }
 
 #[test]
-fn out_of_range_limits_are_clamped_with_a_warning() {
+fn launcher_clamps_out_of_range_limits_with_a_warning() {
     let config = config("--max-request-bytes=33554432 --quota-backend-bytes=-1 --max-txn-ops=0");
     assert_eq!((config.max_request_bytes, config.quota_bytes), (16 << 20, 1 << 40));
     assert_eq!(config.max_txn_ops, 128);
@@ -226,7 +226,7 @@ fn out_of_range_limits_are_clamped_with_a_warning() {
 }
 
 #[test]
-fn every_numeric_flag_accepts_its_minimum_and_maximum() {
+fn launcher_accepts_the_minimum_and_maximum_of_every_numeric_flag() {
     for flag in flags::all() {
         let (bounded, unit) = match flag.treatment {
             Treatment::Number(bounded) => (bounded, ""),
@@ -241,7 +241,7 @@ fn every_numeric_flag_accepts_its_minimum_and_maximum() {
 }
 
 #[test]
-fn cors_and_host_whitelist_set_the_allowed_hosts() {
+fn launcher_derives_the_allowed_hosts_from_the_cors_and_host_whitelist_flags() {
     let hosts = |line| config(line).allowed_hosts;
     assert_eq!(
         hosts("--cors=https://a.org:8443,http://b.org --host-whitelist=c.org"),
@@ -252,7 +252,7 @@ fn cors_and_host_whitelist_set_the_allowed_hosts() {
 }
 
 #[test]
-fn refusals_name_the_setting_and_the_reason() {
+fn launcher_errors_name_the_refused_setting_and_the_reason() {
     let https = "--listen-client-urls=https://127.0.0.1:1";
     for (line, expected) in [
         ("--data-dri=x", "did you mean --data-dir?"),
@@ -283,7 +283,7 @@ fn refusals_name_the_setting_and_the_reason() {
 }
 
 #[test]
-fn bootstrap_flags_do_not_stop_a_member_with_data() {
+fn bootstrap_flags_do_not_prevent_the_start_of_a_member_that_has_data() {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::create_dir(directory.path().join("member")).expect("created");
     for flag in ["--discovery=https://example.org/token", "--initial-cluster-state=existing"] {
@@ -293,7 +293,7 @@ fn bootstrap_flags_do_not_stop_a_member_with_data() {
 }
 
 #[test]
-fn config_file_replaces_flags_and_variables() {
+fn launcher_ignores_etcd_flags_and_variables_when_given_a_config_file() {
     let text = "\u{feff}name: 'one'\r\nwal-dir:\r\nproxy: off\nheartbeat-interval: 200\n\
         listen-client-urls: https://127.0.0.1:1\ntrusted-ca-file: /misplaced\n\
         experimental-watch-progress-notify-interval: 5000000000\n\
@@ -329,7 +329,7 @@ fn config_file_may_be_json_or_empty_but_not_malformed() {
 }
 
 #[test]
-fn printed_variables_give_the_same_configuration() {
+fn output_of_print_env_gives_the_same_configuration_as_the_etcd_flags() {
     let line = format!("{KUBEADM} --election-timeout=2000");
     let Ok(Launch::PrintEnv { variables, warnings }) = launched(&format!("{line} --print-env"))
     else {
@@ -341,7 +341,7 @@ fn printed_variables_give_the_same_configuration() {
 }
 
 #[test]
-fn no_flag_is_dropped_silently() {
+fn launcher_drops_no_etcd_flag_silently() {
     let plain = config("");
     for flag in flags::all() {
         let switch = if flag.name == "enable-grpc-gateway" { "false" } else { "true" };

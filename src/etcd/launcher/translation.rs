@@ -1,5 +1,6 @@
-//! The state of a translation in progress. It records which settings were read, so that no setting
-//! is dropped silently: at the end, each unread setting is handled as the flag table specifies.
+//! The state of the translation from etcd's settings to `RAFT_*` variables. It records which
+//! settings were read, so that no setting is dropped silently: at the end, each unread setting is
+//! handled as the flag table specifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -111,7 +112,7 @@ impl Translation {
         }
     }
 
-    /// Refuses to start if `flag` is set.
+    /// If `flag` is set, records an error with `reason`, which prevents the member from starting.
     pub(super) fn refuse(&mut self, flag: &str, reason: &str) {
         if let Some(Setting { label, .. }) = self.settings.get(flag) {
             self.errors.push(format!("{label} is refused: {reason}"));

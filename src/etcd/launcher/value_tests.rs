@@ -54,7 +54,7 @@ fn last_value_of_a_repeated_yaml_key_wins() {
 }
 
 #[test]
-fn utf16_tabs_and_number_notations_give_the_same_configuration() {
+fn config_file_parses_the_same_in_utf16_with_tabs_or_with_other_number_notations() {
     let text = "name: one\nquota-backend-bytes: 8589934592\n";
     let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{text}").encode_utf16().flat_map(unit).collect()
@@ -72,7 +72,7 @@ fn utf16_tabs_and_number_notations_give_the_same_configuration() {
 }
 
 #[test]
-fn yaml_that_is_not_understood_is_refused() {
+fn launcher_refuses_a_config_file_with_invalid_or_unsupported_yaml() {
     let deep = format!("a: {}{}", "[".repeat(40), "]".repeat(40));
     for (text, expected) in [
         (&b"<<: text"[..], "needs a mapping"),
@@ -98,14 +98,14 @@ fn logins_are_disabled_only_if_the_auth_token_flag_is_explicitly_empty() {
 }
 
 #[test]
-fn gateway_is_on_unless_it_is_turned_off() {
+fn launcher_enables_the_json_gateway_by_default() {
     assert!(!of_flags("ETCD_ENABLE_GRPC_GATEWAY=0").has_gateway);
     assert!(!of_file("enable-grpc-gateway: No").has_gateway);
     assert_eq!(of_flags("--enable-grpc-gateway"), of_flags(""));
 }
 
 #[test]
-fn cors_origins_keep_their_scheme_and_port() {
+fn launcher_keeps_the_scheme_and_port_of_cors_origins() {
     let port = of_flags("--cors=HTTPS://a.org:8443,https://b.org:443/,c --host-whitelist=d,::1");
     let origins = ["https://a.org:8443", "https://b.org", "http://c", "https://c"];
     assert_eq!(port.allowed_origins.expect("a list"), origins);
@@ -113,7 +113,7 @@ fn cors_origins_keep_their_scheme_and_port() {
 }
 
 #[test]
-fn values_that_etcd_tolerates_get_a_warning() {
+fn launcher_only_warns_about_unusual_flag_values_that_etcd_accepts() {
     let config = of_flags(
         "--auth-token-ttl=315360000 --bcrypt-cost=0 --auto-compaction-mode=revision \
          --auto-compaction-retention=1h --quota-backend-bytes=1048576",
@@ -129,7 +129,7 @@ fn values_that_etcd_tolerates_get_a_warning() {
 }
 
 #[test]
-fn brackets_around_an_ipv4_address_change_nothing() {
+fn launcher_ignores_brackets_around_an_ipv4_address() {
     let flags = "--listen-client-urls=http://H:1 --advertise-client-urls=http://H:1 \
         --listen-peer-urls=http://H:2 --initial-cluster=default=http://H:2 \
         --listen-metrics-urls=http://H:3";
@@ -140,7 +140,7 @@ fn brackets_around_an_ipv4_address_change_nothing() {
 }
 
 #[test]
-fn log_outputs_are_streams_or_files() {
+fn launcher_translates_log_outputs_to_standard_streams_or_files() {
     let outputs = of_flags("--log-outputs=systemd/journal,stderr,stdout,file:///a.log").log_outputs;
     let file = LogOutput::File("/a.log".into());
     assert_eq!(outputs, [LogOutput::StandardError, LogOutput::StandardOutput, file]);
@@ -148,7 +148,7 @@ fn log_outputs_are_streams_or_files() {
 }
 
 #[test]
-fn only_peer_tls_settings_relax_the_name_check_of_peer_certificates() {
+fn skip_client_san_verification_takes_effect_only_in_the_peer_tls_section() {
     let file = "listen-peer-urls: https://127.0.0.1:1\npeer-transport-security:\n  \
         cert-file: /c\n  key-file: /k\n  trusted-ca-file: /ca\n";
     let client = "  client-cert-file: /cc\n  client-key-file: /ck\n";

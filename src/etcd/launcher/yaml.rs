@@ -63,7 +63,7 @@ impl Loader<'_> {
                 return Ok(None);
             }
             Event::Alias(anchor) => {
-                let node = self.anchors.get(&anchor).ok_or("an anchor contains itself")?;
+                let node = self.anchors.get(&anchor).ok_or("a YAML anchor contains itself")?;
                 return Ok(Some(Rc::clone(node)));
             }
             Event::Scalar(text, style, anchor, tag) => {

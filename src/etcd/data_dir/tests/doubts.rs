@@ -1,5 +1,5 @@
-//! Replays requests whose outcome differs between etcd's members or releases, and similar requests
-//! whose outcome is certain.
+//! Tests the import of logged requests whose outcome differs between etcd's members or releases,
+//! and similar requests whose outcome is certain.
 
 use prost::Message;
 
@@ -12,7 +12,8 @@ use super::*;
 
 const LEASE: i64 = 32;
 
-/// A store in which `root` has written `app/key` with a lease, and `ann` may only write `app/`.
+/// A simulated etcd store with two users. User `root` has written `app/key` with a lease. User
+/// `ann` has only write permission, for the prefix `app/`.
 struct Etcd(Replay);
 
 impl Etcd {
@@ -94,7 +95,7 @@ fn import_refuses_a_transaction_with_a_write_and_a_failing_read() {
 }
 
 #[test]
-fn transaction_with_a_valid_read_is_replayed_only_if_permitted() {
+fn import_applies_a_logged_transaction_only_if_its_user_has_permission() {
     let mut etcd = Etcd::new();
     etcd.send("nobody", read_and_delete(0, "app/key")).expect("is denied everywhere");
     assert_eq!(keys(etcd.store()), ["app/key"]);
@@ -120,7 +121,7 @@ fn import_refuses_a_permission_grant_for_an_empty_range() {
 }
 
 #[test]
-fn import_refuses_to_narrow_a_permission_that_etcd_may_keep() {
+fn import_fails_if_it_is_unknown_whether_etcd_narrowed_a_permission() {
     let mut etcd = Etcd::new();
     etcd.send("root", grant(Type::Read, "app0")).expect("replaces the key's only permission");
     etcd.send("root", grant(Type::Read, "app/z")).expect("is another range");
@@ -185,7 +186,7 @@ fn import_refuses_a_nested_put_only_under_the_nospace_alarm() {
 }
 
 #[test]
-fn empty_password_logged_by_etcd_3_4_is_hashed() {
+fn import_hashes_the_empty_password_of_a_user_added_by_etcd_3_4() {
     let mut etcd = Etcd::new();
     let add = pb::AuthUserAddRequest { name: "bob".into(), ..<_>::default() };
     etcd.send("root", Body::UserAdd(add)).expect("is certain");
@@ -195,7 +196,7 @@ fn empty_password_logged_by_etcd_3_4_is_hashed() {
 }
 
 #[test]
-fn import_refuses_a_change_to_an_empty_password() {
+fn import_refuses_a_log_entry_that_makes_a_users_password_empty() {
     let change = |password: &str| {
         let (name, password) = ("ann".into(), password.into());
         let request = pb::AuthUserChangePasswordRequest { name, password, ..<_>::default() };

@@ -1,4 +1,4 @@
-//! Reads the files that `testdata/make.sh` has made with etcd 3.5.30.
+//! Tests the import of the files that `testdata/make.sh` has made with etcd 3.5.30.
 
 mod doubts;
 mod new_releases;
@@ -97,7 +97,7 @@ fn import_of_a_stopped_member_keeps_keys_history_leases_and_users() {
 }
 
 #[test]
-fn replay_reaches_the_state_that_etcd_reached() {
+fn replaying_etcds_wal_gives_the_same_state_as_etcd_had() {
     let expected = Fixture::with(DATABASE).machine();
     let auth = |machine: &Machine| {
         let auth = machine.store().auth();
@@ -118,7 +118,7 @@ fn replay_reaches_the_state_that_etcd_reached() {
 }
 
 #[test]
-fn imported_members_include_the_changes_in_the_log() {
+fn import_applies_the_membership_changes_in_etcds_log() {
     for database in [DATABASE, BEHIND[0]] {
         let opened = Fixture::with(database).open().expect("opens");
         let seen =
@@ -140,13 +140,13 @@ fn import_without_history_keeps_the_current_keys() {
 }
 
 #[test]
-fn transaction_that_needs_dropped_history_is_refused() {
+fn import_without_history_fails_if_a_logged_transaction_reads_a_past_revision() {
     let error = Fixture::with(BEHIND[0]).load(History::Compacted).expect_err("reads revision 5");
     assert!(matches!(error, Error::Uncertain { .. }), "{error}");
 }
 
 #[test]
-fn torn_last_record_is_dropped() {
+fn import_drops_a_torn_last_record_of_etcds_wal() {
     let cut: fn(&mut Vec<u8>, usize) = Vec::truncate;
     let unwritten: fn(&mut Vec<u8>, usize) = |bytes, at| {
         // Find the start of the record: it follows the length word, whose middle bytes are zero.
@@ -161,7 +161,7 @@ fn torn_last_record_is_dropped() {
 }
 
 #[test]
-fn damaged_record_is_refused() {
+fn import_refuses_an_etcd_wal_with_a_damaged_record() {
     let fixture = Fixture::with(BEHIND[1]);
     fixture.edit_log(b"app/b", |bytes, at| bytes[at] ^= 1);
     let error = fixture.open().err().expect("the checksum differs");
@@ -169,7 +169,7 @@ fn damaged_record_is_refused() {
 }
 
 #[test]
-fn database_without_log_is_refused() {
+fn import_refuses_an_etcd_directory_with_a_database_but_no_wal() {
     let fixture = Fixture::with(DATABASE);
     fs::rename(fixture.path("member/wal"), fixture.path("elsewhere")).expect("moves");
     assert!(Paths::new(fixture.0.path(), None).has_data().expect("looks"));
@@ -178,7 +178,7 @@ fn database_without_log_is_refused() {
 }
 
 #[test]
-fn log_without_database_is_refused() {
+fn import_refuses_an_etcd_directory_with_a_wal_but_no_database() {
     let fixture = Fixture::with(DATABASE);
     fs::remove_file(fixture.path(DATABASE)).expect("removes");
     assert!(Paths::new(fixture.0.path(), None).has_data().expect("looks"));
@@ -186,7 +186,7 @@ fn log_without_database_is_refused() {
 }
 
 #[test]
-fn locked_database_is_not_read() {
+fn import_refuses_an_etcd_database_that_is_locked() {
     let fixture = Fixture::with(DATABASE);
     let etcd = File::open(fixture.path(DATABASE)).expect("opens");
     etcd.lock().expect("locks");

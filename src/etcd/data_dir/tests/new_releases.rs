@@ -1,4 +1,5 @@
-//! Compares the files of etcd 3.6 and 3.7 with what those releases served (`testdata/README.md`).
+//! Tests that importing the files of etcd 3.6 and 3.7 yields the data that those releases served
+//! (`testdata/README.md`).
 
 use serde_json::{Map, Value, json};
 
@@ -91,7 +92,7 @@ fn imported_backups_match_the_data_that_etcd_served() {
 }
 
 #[test]
-fn nested_put_that_etcd_refused_is_not_applied() {
+fn import_skips_a_nested_put_that_etcd_refused() {
     let fixture = Fixture::of("3.6/refused-nested-put/m1");
     let error = fixture.load(History::Kept).expect_err("the outcome depends on the release");
     assert!(error.to_string().contains("nested put under the alarm NOSPACE"), "{error}");

@@ -1,4 +1,5 @@
-//! Reads the files that `testdata/make-releases.sh` has made with etcd 3.4.23 and 3.5.16.
+//! Tests the import of the files that `testdata/make-releases.sh` has made with etcd 3.4.23 and
+//! 3.5.16.
 
 use crate::backup::{Backup, Content, Export};
 
@@ -73,7 +74,7 @@ fn uninstall_snapshot(fixture: &Fixture) {
 }
 
 #[test]
-fn member_promotions_and_updates_missing_from_the_database_are_imported() {
+fn import_recovers_member_promotions_and_updates_that_etcds_database_lacks() {
     let fixture = Fixture::of("3.5.16/promoted");
     let expected = ["m1=127.0.0.1:23801", "m2=localhost:23802", "m3=localhost:23803"];
     assert_eq!(fixture.members(), expected);
@@ -86,7 +87,7 @@ fn member_promotions_and_updates_missing_from_the_database_are_imported() {
 }
 
 #[test]
-fn removed_member_is_not_awaited_although_the_database_keeps_it() {
+fn import_does_not_wait_for_a_removed_member_that_etcds_database_still_lists() {
     let fixture = Fixture::of("3.5.16/forced");
     assert_eq!(fixture.members(), ["m1=127.0.0.1:23801"]);
     let opened = fixture.open().expect("opens");
@@ -95,13 +96,13 @@ fn removed_member_is_not_awaited_although_the_database_keeps_it() {
 }
 
 #[test]
-fn second_learner_is_refused_as_in_etcd() {
+fn import_omits_a_second_learner_that_etcd_refused_to_add() {
     let members = Fixture::of("3.4/refused-learner").members();
     assert_eq!(members, ["=127.0.0.1:23802?", "m1=127.0.0.1:23801"]);
 }
 
 #[test]
-fn restored_directory_is_imported_with_its_new_members() {
+fn import_of_a_restored_etcd_directory_uses_the_members_set_by_the_restore() {
     let fixture = Fixture::of("3.4/restored");
     assert_eq!(fixture.members(), ["m4=127.0.0.1:23804", "m5=127.0.0.1:23805"]);
     assert_eq!(fixture.value(), ("value".into(), 2));
@@ -118,7 +119,7 @@ fn import_from_etcd_3_6_takes_the_members_from_the_database() {
 }
 
 #[test]
-fn import_from_3_6_refuses_an_unapplied_second_learner() {
+fn import_from_etcd_3_6_fails_if_an_unapplied_entry_adds_a_second_learner() {
     let fixture = Fixture::of("3.4/refused-learner");
     fixture.replace_in_database(b"3.4.0", b"3.6.0");
     let error = fixture.open().err().expect("the limit is not known");
@@ -126,7 +127,7 @@ fn import_from_3_6_refuses_an_unapplied_second_learner() {
 }
 
 #[test]
-fn entries_discarded_by_a_received_snapshot_are_not_replayed() {
+fn import_skips_etcd_log_entries_that_a_received_snapshot_discarded() {
     let fixture = crashed_after_snapshot(1);
     let (value, revision) = fixture.value();
     assert_eq!(value, "new");
@@ -138,7 +139,7 @@ fn entries_discarded_by_a_received_snapshot_are_not_replayed() {
 }
 
 #[test]
-fn snapshot_beyond_the_recorded_commit_index_is_ignored() {
+fn import_ignores_an_etcd_snapshot_beyond_the_recorded_commit_index() {
     let fixture = crashed_after_snapshot(0);
     uninstall_snapshot(&fixture);
     let last = fixture.open().expect("opens").offer().last;
@@ -147,7 +148,7 @@ fn snapshot_beyond_the_recorded_commit_index_is_ignored() {
 }
 
 #[test]
-fn received_snapshot_without_its_file_is_refused() {
+fn import_fails_if_the_file_of_a_snapshot_that_etcd_received_is_missing() {
     let fixture = crashed_after_snapshot(1);
     fs::write(fixture.snapshot_file(), "damaged").expect("writes");
     let error = fixture.open().err().expect("the discarded entries cannot be identified");
@@ -155,7 +156,7 @@ fn received_snapshot_without_its_file_is_refused() {
 }
 
 #[test]
-fn database_compacted_at_revision_zero_is_accepted() {
+fn import_accepts_an_etcd_database_compacted_at_revision_zero() {
     let fixture = Fixture::of("3.4/refused-learner");
     assert_eq!(fixture.value(), ("value".into(), 2));
     let file = fs::read(fixture.path(DATABASE)).expect("reads");
@@ -165,7 +166,7 @@ fn database_compacted_at_revision_zero_is_accepted() {
 }
 
 #[test]
-fn unknown_storage_version_is_refused() {
+fn import_refuses_an_unknown_etcd_storage_version() {
     let machine = Machine::new();
     let (mut export, mut file) = (Export::new(machine.store(), 2, 1), Vec::new());
     while let Some(bytes) = export.step(machine.store(), 100).expect("not replaced") {

@@ -1,5 +1,5 @@
-//! Writes directories for a rollback to etcd, and imports them again. `tests/etcd/histories` starts
-//! etcd on such directories.
+//! Tests the directories that a rollback to etcd writes, by importing them again.
+//! `tests/etcd/histories` starts etcd on such directories.
 
 use crate::backup::cluster::{Cluster, Peer};
 use crate::kv::{
@@ -57,7 +57,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn any_split_between_database_and_log_gives_the_same_store() {
+fn directory_written_for_etcd_imports_as_the_same_store_for_any_commit_index() {
     for committed in 1..=commands().len() as u64 {
         let (mut machine, mut commands) = (Machine::new(), (1..).zip(commands()));
         for (index, command) in commands.by_ref().take(committed as usize) {
@@ -113,7 +113,7 @@ fn rollback_translates_only_membership_changes_that_etcd_can_express() {
 }
 
 #[test]
-fn rollback_refuses_an_uncommitted_entry_that_sets_a_password() {
+fn rollback_to_etcd_refuses_an_uncommitted_entry_that_sets_a_password() {
     let (mut machine, mut tail) = (Machine::new(), Tail::default());
     let (name, password_hash) = (|| "ann".to_owned(), || "hash".into());
     let requests = [
