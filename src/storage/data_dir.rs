@@ -88,7 +88,8 @@ impl<D: Disk> OpenedDataDir<D> {
         self.formed
     }
 
-    /// The number of this start: 1 for the first.
+    /// The number of times that the member has started with this directory, including the current
+    /// start.
     pub fn restarts(&self) -> u64 {
         self.restarts
     }

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn open_falls_back_to_a_reserved_descriptor() {
+    fn opening_a_file_uses_a_reserved_descriptor_when_no_other_is_free() {
         let reserve = reserve(Duration::ZERO);
         let mut seen = Vec::new();
         let opened = reserve.open(|| {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn open_waits_for_a_descriptor_until_a_timeout() {
+    fn opening_a_file_waits_for_a_free_descriptor_until_a_timeout() {
         let mut tries = 0;
         let opened = reserve(WAIT_MAX).open(|| {
             tries += 1;
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn open_is_not_retried_unless_descriptors_are_exhausted() {
+    fn opening_a_file_is_retried_only_when_descriptors_are_exhausted() {
         let mut tries = 0;
         let opened = reserve(WAIT_MAX).open(|| {
             tries += 1;

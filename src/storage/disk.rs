@@ -163,7 +163,8 @@ impl Disk for RealDisk {
             && let Ok(file) = File::open(&path)
         {
             fs::remove_file(path)?;
-            // If the channel is full, the file is closed here.
+            // Pass the handle to the receiver, which does the slow close. If the channel is full,
+            // this thread closes the file instead.
             drop(removed.try_send(file));
             return Ok(());
         }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use super::identity::Identity;
 
-/// A storage error. It ends the process, with two exceptions: writes wait if there is no space for
-/// another segment, and a snapshot that cannot be written is abandoned.
+/// A storage error. It ends the process, with two exceptions. If there is no space for another log
+/// segment, writes wait. If a snapshot cannot be written, it is abandoned.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A system call failed.

@@ -33,7 +33,7 @@ pub struct Ancestry {
 /// The state with which a restored cluster begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestorePoint {
-    /// The beginning of the hash of the backup file.
+    /// The first eight bytes of the backup file's hash.
     pub hash: u64,
     /// The revision after the bump.
     pub revision: i64,
@@ -46,7 +46,7 @@ pub struct Force {
     pub left: u64,
     /// The member that continued alone.
     pub by: NodeId,
-    /// The first entry of the new cluster, or the default if that entry is unknown.
+    /// The first log entry of the new cluster, or `EntryId::default()` if that entry is unknown.
     pub first: EntryId,
     /// When the cluster was forced, in milliseconds since 1970. Zero for releases before 0.5.0,
     /// which recorded no time.
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn forced_cluster_extends_the_ancestry_of_its_predecessor() {
+    fn forced_new_cluster_inherits_and_extends_the_list_of_predecessor_clusters() {
         let (disk, by) = (SimDisk::new(1), NodeId::new(4).unwrap());
         let new = NewCluster::after(None, 8, 9, EntryId::default());
         let predecessors = || {

@@ -21,11 +21,12 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// Why a data directory must not be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceReason {
-    /// The directory replaced a lost directory, and holds no client data.
+    /// The member lost its previous data directory, and this new directory holds no client data.
     Emptied,
     /// The directory lacks entries that its member acknowledged.
     RolledBack,
-    /// Peers with a conflicting history know this member by a different data directory.
+    /// The peers have a history that conflicts with this directory's, and they have recorded a
+    /// different directory id for this member.
     Superseded,
     /// A leader's log contradicts the directory's committed entries.
     Contradicted,
@@ -56,8 +57,8 @@ impl FenceReason {
         Self::NAMES.iter().find(|(reason, _)| *reason == self).expect("each has a name").1
     }
 
-    /// Whether the cluster may rebuild the directory, because it holds nothing that the other
-    /// members lack.
+    /// Whether a directory fenced for this reason may be erased and rebuilt from the cluster. That
+    /// is allowed only if the other members have all of its data.
     pub fn is_rebuilt(self) -> bool {
         matches!(self, Self::Emptied | Self::RolledBack)
     }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_file_stays_valid_without_a_readable_record_of_the_reporting_member() {
+    fn directory_stays_fenced_when_the_file_naming_the_reporting_peer_is_unreadable() {
         let disk = SimDisk::new(1);
         let reason = FenceReason::Superseded;
         let fence = Fence { reason, contacts: Vec::new(), reporter: reporter() };
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_round_trips_and_stays_in_force_when_damaged() {
+    fn fence_file_round_trips_and_still_blocks_the_directory_when_damaged() {
         let disk = SimDisk::new(1);
         assert_eq!(Fence::read(&disk).expect("reads"), None);
         for (reason, _) in FenceReason::NAMES {

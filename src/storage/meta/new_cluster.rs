@@ -47,7 +47,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<NewCluster>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     parse(&text).filter(|found| text == render(found)).map(Some).ok_or_else(|| {
-        small_file::unreadable(disk, FILE, &text, "the record of the new cluster is damaged")
+        small_file::unreadable(disk, FILE, &text, "the record of the forced new cluster is damaged")
     })
 }
 
@@ -90,7 +90,7 @@ mod tests {
     use crate::storage::RealDisk;
 
     #[test]
-    fn new_cluster_file_round_trips_and_reports_damage() {
+    fn record_of_a_forced_new_cluster_round_trips_and_its_damage_is_detected() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         assert_eq!(read(&disk).expect("reads"), None);

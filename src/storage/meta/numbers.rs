@@ -15,8 +15,8 @@ pub struct NumberFile {
     if_damaged: u64,
 }
 
-/// When the history in this directory began, in milliseconds since 1970. Zero is earlier than any
-/// recorded time.
+/// The time at which the cluster history stored in this directory began, in milliseconds since
+/// 1970. A missing or damaged file reads as zero, which counts as the earliest time.
 pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
 /// The cluster family: the cluster id that the initial settings produce, ignoring any restore from
@@ -27,17 +27,19 @@ pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
 /// When the confirmation code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970.
-/// The code depends on this number, so the code is not valid for an earlier copy of the directory.
+/// This time is an input to the confirmation code, which makes that code invalid for earlier copies
+/// of the directory.
 pub(crate) const FORCE_NONCE: NumberFile = NumberFile { name: "force-nonce", if_damaged: 0 };
 
-/// How often this preferred leader has lost leadership through a fault. The stored count includes
-/// one fault in advance, in case the current process crashes.
+/// How often this preferred leader has lost leadership through a fault. The stored count is one too
+/// high on purpose, so that a crash of the current process is already counted.
 pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
 
 /// The member's id, written when the member learns that it was removed. Used only in a pod.
 pub const REMOVED: NumberFile = NumberFile { name: "removed", if_damaged: 0 };
 
-/// A hash of the UID of the last pod in which the member had a leader. Used only in a pod.
+/// A hash of the UID of the last Kubernetes pod in which this member knew a leader. Unused outside
+/// Kubernetes.
 pub const SERVED_IN: NumberFile = NumberFile { name: "served-in", if_damaged: 0 };
 
 impl NumberFile {
@@ -65,7 +67,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
 
     #[test]
-    fn damaged_number_file_reads_as_its_safe_default() {
+    fn damaged_numeric_metadata_file_reads_as_its_safe_default() {
         let disk = SimDisk::new(1);
         for (file, cautious) in [(FOUNDED, 0), (FORCE_REFUSALS, 1)] {
             assert_eq!(file.read(&disk).expect("reads"), 0);

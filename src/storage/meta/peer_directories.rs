@@ -59,7 +59,8 @@ pub struct PeerDirectories<D: Disk> {
     /// The directory ids in the current cluster configuration.
     named: DirectoryIds,
     /// Newer directory ids that authenticated members have presented since this process started.
-    /// The log entries with these ids have not arrived yet.
+    /// They are kept here because this member has not yet received the configuration entries that
+    /// contain them.
     later: DirectoryIds,
 }
 
@@ -165,14 +166,14 @@ impl<D: Disk> PeerDirectories<D> {
     }
 
     /// Deletes the recorded directory id of `peer`, so that its next id is accepted. Call this only
-    /// while the local member has no history. Only then has it not relied on any vote or entry from
-    /// the peer's old directory.
+    /// while the local member has no Raft history. Otherwise it may already depend on a vote or an
+    /// entry from the peer's old directory.
     pub fn forget(&mut self, peer: NodeId) -> Result<(), Error> {
         self.forget_all(|id| id == peer)
     }
 
-    /// Like `forget`, for all peers that match `is_gone`. Any member may call this for peers that
-    /// were permanently removed.
+    /// Deletes the recorded directory ids of all peers that match `is_gone`. For permanently
+    /// removed peers, this is safe even if the local member already has data.
     pub(crate) fn forget_all(&mut self, is_gone: impl Fn(NodeId) -> bool) -> Result<(), Error> {
         let before = self.content.recorded.len();
         self.content.recorded.retain(|id, _| !is_gone(*id));
@@ -180,8 +181,8 @@ impl<D: Disk> PeerDirectories<D> {
         if self.content.recorded.len() == before { Ok(()) } else { self.write() }
     }
 
-    /// Records a new directory id: on disk if it is a member's first id, and in memory if it is a
-    /// later one.
+    /// Records a peer's directory id. The first id seen for a member is written to disk. Any later
+    /// id is kept only in memory.
     fn record(&mut self, id: NodeId, directory: DirectoryId, is_member: bool) -> Result<(), Error> {
         if self.content.recorded.contains_key(&id) {
             self.later.insert(id, directory);
@@ -232,10 +233,9 @@ fn render(content: &DirectoriesFile) -> String {
 pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<DirectoriesFile>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
-    parse(&text)
-        .filter(|content| text == render(content))
-        .map(Some)
-        .ok_or_else(|| small_file::unreadable(disk, FILE, &text, "the directory ids are damaged"))
+    parse(&text).filter(|content| text == render(content)).map(Some).ok_or_else(|| {
+        small_file::unreadable(disk, FILE, &text, "the recorded data directory ids are damaged")
+    })
 }
 
 fn parse(text: &str) -> Option<DirectoriesFile> {
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_id_in_the_configuration_overrides_the_recorded_id() {
+    fn peers_directory_id_in_the_membership_overrides_the_id_from_first_contact() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_directory_keeps_its_cluster_and_term() {
+    fn cluster_id_and_term_recorded_for_a_rejoin_survive_reopening_the_directory() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_peer_file_is_an_error() {
+    fn reading_a_damaged_file_of_peer_directory_ids_fails() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");

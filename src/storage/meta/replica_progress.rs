@@ -76,7 +76,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
 
     #[test]
-    fn replica_progress_is_ignored_if_damaged_or_ahead_of_the_log() {
+    fn replica_progress_file_is_ignored_if_damaged_or_ahead_of_the_log() {
         let disk = SimDisk::new(1);
         let progress = ReplicaProgress { current_at_ms: 1500, revision: 7, index: Index(9) };
         assert_eq!(ReplicaProgress::read(&disk, Index(9)), None);

@@ -48,7 +48,7 @@ mod tests {
     use crate::storage::RealDisk;
 
     #[test]
-    fn each_start_gets_a_new_number() {
+    fn restart_count_increases_at_each_start() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         for expected in 1..=3 {

@@ -1,5 +1,6 @@
 //! A small text file with the fingerprint of the backup from which the cluster was restored. The
-//! fingerprint combines the beginning of the backup's hash with the revision bump.
+//! fingerprint combines the first bytes of the backup's hash with the amount by which the restore
+//! raised the revision.
 
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;

@@ -83,7 +83,7 @@ mod tests {
     use crate::storage::RealDisk;
 
     #[test]
-    fn replace_is_atomic_despite_crash_leftovers() {
+    fn metadata_file_is_replaced_atomically_despite_leftovers_of_a_crash() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         assert_eq!(read(&disk, "note", 9).expect("reads"), None);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_format_is_distinguished_from_damage() {
+    fn metadata_file_in_a_newer_format_is_not_reported_as_damaged() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         replace(&disk, "note", "version 2\nanything\n").expect("writes");

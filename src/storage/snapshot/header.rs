@@ -60,7 +60,7 @@ pub(super) fn read(
     let cluster_id = u64::from_le_bytes(header[16..24].try_into().expect("eight bytes"));
     let node_id = u64::from_le_bytes(header[24..32].try_into().expect("eight bytes"));
     let node_id = NodeId::new(node_id);
-    let node_id = node_id.ok_or_else(|| damaged("the header has no node id"))?;
+    let node_id = node_id.ok_or_else(|| damaged("the snapshot header has no node id"))?;
     let meta = record::decode_meta(&Bytes::copy_from_slice(&header[FIXED_BYTES..]));
     let meta = meta.ok_or_else(|| Error::unknown_layout(path.to_path_buf(), VERSION))?;
     Ok((meta, Identity { cluster_id, node_id }, header))

@@ -511,7 +511,7 @@ impl<D: Disk> SnapshotReader<D> {
         let length = u32::from_le_bytes(head[..4].try_into().expect("four bytes"));
         let link = u32::from_le_bytes(head[4..].try_into().expect("four bytes"));
         if length as usize > CHUNK_BYTES {
-            return Err(self.corrupt("a chunk is too long"));
+            return Err(self.corrupt("a snapshot chunk is too long"));
         }
         let end = length == 0;
         let mut bytes = vec![0; if end { FOOTER_BYTES } else { length as usize }];
@@ -546,7 +546,7 @@ impl<D: Disk> SnapshotReader<D> {
         let at = self.at_bytes + after_bytes;
         let count = self.file.read_at(buffer, at).context("read", || self.path.clone())?;
         if count < buffer.len() {
-            return Err(self.corrupt("the file ends early"));
+            return Err(self.corrupt("the snapshot file ends early"));
         }
         Ok(())
     }

@@ -108,7 +108,8 @@ impl Inode {
                 put_sector(&mut self.durable, sector, &versions[at]);
             }
         }
-        // A new length may be durable without its data.
+        // Sometimes let the file's new length survive the power cut even though the appended data
+        // is lost.
         if self.durable.len() < self.content.len() && rng.one_in(3) {
             self.durable.resize(self.content.len(), 0);
         }

@@ -23,9 +23,10 @@ pub struct Life {
     /// A preallocation job that has not run yet. It simulates the preallocation thread.
     job: Option<SpareJob<SimDisk>>,
     spare: Option<SpareSegment<SimDisk>>,
-    /// Every state since the last start, including attempted ones.
+    /// Every state of the log since the last start, including the states that unfinished writes
+    /// would produce.
     pub history: Vec<Model>,
-    /// The position in `history` of the latest state that must survive.
+    /// The position in `history` of the latest state that is durable, and so must survive a crash.
     pub floor: usize,
 }
 
@@ -53,7 +54,7 @@ impl Life {
         let (dir, found) = reopen(&self.disk.for_process(), self.options)?;
         let written = self.accept(&found).unwrap_or_else(|what| panic!("{what}"));
         assert!(found.hard_state.commit <= written.hard_state.commit);
-        // From now on the member relies on the replayed state.
+        // Make the replayed state the new baseline: it must survive every later crash.
         self.history = vec![found];
         self.floor = 0;
         self.dir = Some(dir);
@@ -61,7 +62,7 @@ impl Life {
     }
 
     /// Finds the state in `history` that matches the recovered state `found`. Fails if there is no
-    /// match from `floor` on.
+    /// match, or if the match is older than the last durable state.
     pub fn accept(&self, found: &Model) -> Result<&Model, String> {
         let fitting = self.history.iter().rposition(|state| found.matches(state));
         if let Some(at) = fitting.filter(|at| *at >= self.floor) {

@@ -25,7 +25,7 @@ pub enum Fault {
     PowerCut,
     /// A write that is acknowledged and never reaches the disk.
     LoseWrite,
-    /// A write that lands some sectors further on.
+    /// A write that is stored `sectors` sectors after its intended position.
     MisdirectWrite {
         /// The offset, in sectors.
         sectors: u64,
@@ -70,7 +70,7 @@ enum NameChange {
 }
 
 impl SimDisk {
-    /// An empty directory whose faults `seed` determines.
+    /// Creates an empty simulated directory. `seed` determines its random faults.
     pub fn new(seed: u64) -> Self {
         Self {
             life: None,
@@ -116,7 +116,7 @@ impl SimDisk {
         self.state().faults.insert(operation, fault);
     }
 
-    /// Makes the read with this number fail.
+    /// Injects an error of this `kind` into the disk read whose sequence number is `read`.
     pub fn fail_read_at(&self, read: u64, kind: io::ErrorKind) {
         self.state().read_faults.insert(read, kind);
     }
@@ -249,7 +249,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Counts an operation and returns its fault, if any.
+    /// Counts a disk operation, and returns the fault that was injected for it, if any.
     fn operate(&mut self) -> io::Result<Option<Fault>> {
         if !self.powered {
             return Err(io::Error::other("the power is off"));
@@ -262,7 +262,8 @@ impl State {
         Ok(fault)
     }
 
-    /// Counts an atomic operation, and fails if an error was injected for it.
+    /// Counts a disk operation that cannot complete partially. Fails if an error was injected for
+    /// that operation.
     fn operate_whole(&mut self) -> io::Result<()> {
         match self.operate()? {
             Some(Fault::Fail(kind)) => Err(kind.into()),

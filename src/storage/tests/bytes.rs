@@ -1,4 +1,4 @@
-//! Checks that the written files match the dumps in `testdata/dumps.md` byte for byte, and that the
+//! Tests that the written files match the dumps in `testdata/dumps.md` byte for byte, and that the
 //! tables in `docs/internals/wal.md` and `docs/internals/snapshot.md` match the dumps.
 
 use crate::raft::types::{Configuration, Entry, Payload, SnapshotMeta};
@@ -75,7 +75,7 @@ fn masked_log_records_match_the_hex_dump() {
 }
 
 #[test]
-fn seal_of_a_full_segment_matches_the_hex_dump() {
+fn trailer_of_a_full_wal_segment_matches_the_hex_dump() {
     let (disk, mut dir) = example();
     dir.wal.append(hard_state(2, 3, 3), None, &[command(4, 2, vec![7; 1500])]).unwrap();
     dir.wal.sync().unwrap();

@@ -6,7 +6,7 @@ use crate::storage::testing::{Fault, Life, SimDisk};
 /// After a kill, the restart replays data that may exist only in the page cache. That data must
 /// survive a later power cut, even if an earlier failed sync has left its pages marked clean.
 #[test]
-fn replay_makes_data_durable_after_a_failed_sync() {
+fn wal_entries_replayed_after_a_failed_sync_survive_a_later_power_cut() {
     for seed in 0..30 {
         let mut life = Life::new(seed);
         life.start().unwrap();
@@ -28,7 +28,7 @@ fn replay_makes_data_durable_after_a_failed_sync() {
 }
 
 #[test]
-fn interrupted_first_start_is_redone() {
+fn data_directory_is_initialised_again_after_a_power_cut_during_the_first_start() {
     for at in 0.. {
         let disk = SimDisk::new(at);
         disk.fault_at(at, Fault::PowerCut);

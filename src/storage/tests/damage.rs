@@ -103,7 +103,7 @@ fn flipped_bit_never_silently_changes_the_replayed_log() {
 /// marker shows that the sector was synced, it must be reported as damage
 /// (`docs/internals/wal.md`).
 #[test]
-fn zeroed_sector_is_damage_only_if_a_durability_marker_follows() {
+fn zeroed_wal_sector_is_reported_as_damage_only_if_it_is_recorded_as_synced() {
     for (marked, found) in [(true, true), (false, false)] {
         let (disk, before, _) = small_log(1100, marked);
         let name = newest(&disk);
@@ -122,7 +122,7 @@ fn zeroed_sector_is_damage_only_if_a_durability_marker_follows() {
 }
 
 #[test]
-fn lost_acknowledged_write_is_detected() {
+fn wal_detects_a_write_that_the_disk_acknowledged_but_lost() {
     for (lie, marked) in [
         (Fault::LoseWrite, true),
         (Fault::MisdirectWrite { sectors: 4 }, true),
@@ -237,7 +237,7 @@ fn records_copied_from_a_diverged_log_are_detected_as_damage() {
 }
 
 #[test]
-fn missing_or_foreign_file_is_detected() {
+fn storage_detects_a_file_that_is_missing_or_belongs_to_another_member() {
     let (disk, ..) = small_log(500, true);
     let segments: Vec<_> =
         disk.names().into_iter().filter(|name| name.starts_with("wal-")).collect();
@@ -275,7 +275,7 @@ fn missing_or_foreign_file_is_detected() {
 /// A blank newest segment is normal after a crash. If its predecessor is missing too, the log must
 /// not appear to simply end earlier.
 #[test]
-fn lost_segment_before_a_blank_one_is_detected() {
+fn wal_detects_a_missing_segment_even_if_the_following_segment_is_blank() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     for index in 1..=12 {
@@ -363,7 +363,7 @@ fn invalid_record_with_a_valid_checksum_is_an_error() {
     assert!(refused > sweep::size(1000), "only {refused} forgeries of {model:?} were refused");
 }
 
-/// The offsets and headers of a segment's unmasked record groups.
+/// The offsets and headers of a segment's record groups, except those whose body is XOR-masked.
 fn groups(content: &[u8]) -> impl Iterator<Item = (usize, frame::Header)> + Clone + '_ {
     (0..content.len()).step_by(64).filter_map(|at| {
         match frame::Header::decode(content[at..at + 64].try_into().unwrap()) {

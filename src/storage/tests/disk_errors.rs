@@ -7,7 +7,7 @@ use crate::storage::Error;
 use crate::storage::testing::{Fault, Life, SimDisk};
 
 #[test]
-fn every_disk_error_is_reported_and_loses_nothing() {
+fn storage_reports_every_disk_error_and_loses_no_durable_data() {
     let stride = if harness::sweep::is_whole() { 1 } else { 11 };
     for kind in [ErrorKind::Other, ErrorKind::StorageFull, ErrorKind::ReadOnlyFilesystem] {
         for at in (0..).step_by(stride) {
@@ -41,7 +41,7 @@ fn every_disk_error_is_reported_and_loses_nothing() {
 }
 
 #[test]
-fn failed_log_refuses_further_writes() {
+fn wal_refuses_further_writes_after_a_disk_error() {
     for fail_sync in [true, false] {
         let disk = SimDisk::new(5);
         let (mut dir, _) = reopen(&disk, small()).unwrap();
@@ -60,7 +60,7 @@ fn failed_log_refuses_further_writes() {
 }
 
 #[test]
-fn full_disk_is_reported_and_restart_succeeds_with_space() {
+fn storage_reports_a_full_disk_and_reopens_once_space_is_freed() {
     let mut life = Life::new(6);
     life.start().unwrap();
     for _ in 0..20 {

@@ -35,7 +35,7 @@ fn fill(dir: &mut DataDir<SimDisk>) -> u64 {
 }
 
 #[test]
-fn log_on_a_full_disk_uses_the_reserve_and_then_returns_a_retryable_error() {
+fn wal_on_a_full_disk_returns_a_retryable_error_once_its_reserved_space_is_used() {
     let disk = SimDisk::new(5);
     let mut dir = ready(&disk);
     disk.set_capacity(Some(disk.used_bytes()));
@@ -58,7 +58,7 @@ fn log_on_a_full_disk_uses_the_reserve_and_then_returns_a_retryable_error() {
 }
 
 #[test]
-fn spare_segment_never_takes_the_last_free_space() {
+fn wal_preallocation_never_takes_the_last_free_disk_space() {
     let Options { segment_bytes, .. } = small();
     let disk = SimDisk::new(6);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
@@ -97,7 +97,7 @@ fn disk_space_reserve_is_reused_after_a_restart() {
 }
 
 #[test]
-fn start_on_a_full_disk_uses_the_reserve() {
+fn storage_opens_on_a_full_disk_by_using_its_reserved_space() {
     let disk = SimDisk::new(8);
     drop(ready(&disk));
     disk.kill();
@@ -118,7 +118,7 @@ fn directory_can_be_reset_on_a_full_disk() {
 }
 
 #[test]
-fn recording_a_peer_is_retried_after_disk_full() {
+fn recording_a_peers_directory_id_can_be_retried_after_a_full_disk() {
     let disk = SimDisk::new(9);
     let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).unwrap();
     let member = |directory| {

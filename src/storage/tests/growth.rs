@@ -44,7 +44,7 @@ fn idle_member_uses_little_disk_space_across_restarts() {
 }
 
 #[test]
-fn segments_and_reserve_double_up_to_their_limits() {
+fn wal_segments_and_reserved_disk_space_double_in_size_up_to_their_limits() {
     let (disk, options) = (SimDisk::new(1), Options::for_disk(128 * MIB));
     let mut dir = started(&disk, options);
     let mut reserves = Vec::new();
@@ -63,7 +63,7 @@ fn segments_and_reserve_double_up_to_their_limits() {
 }
 
 #[test]
-fn spare_segment_that_is_too_short_for_an_append_is_extended() {
+fn wal_extends_a_preallocated_segment_that_was_too_short_for_an_append() {
     let disk = SimDisk::new(1);
     let mut dir = started(&disk, Options::default());
     append(&mut dir, 3 * MIB);
@@ -97,7 +97,7 @@ fn disk_space_reserve_stays_usable_when_it_cannot_grow() {
 /// Earlier releases create the preallocated log files at their maximum length. A segment must
 /// record the actual length of its file, or the next start reports it as damaged.
 #[test]
-fn oversized_spare_file_is_used_at_its_full_length() {
+fn wal_uses_the_full_length_of_an_oversized_preallocated_segment() {
     let (disk, options) = (SimDisk::new(1), Options::for_disk(64 * MIB));
     drop(started(&disk, options));
     for name in disk.names().iter().filter(|name| name.starts_with("spare-") || *name == "reserve")

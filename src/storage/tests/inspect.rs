@@ -1,4 +1,4 @@
-//! Inspection and startup find the same content and damage in a directory.
+//! Tests that inspection and startup find the same content and damage in a directory.
 
 use super::model::*;
 use crate::storage::inspect::{self, DirectoryReport};
@@ -89,7 +89,7 @@ fn inspect_reports_a_missing_file_by_name() {
 
 /// A torn write is normal while the member runs, and after a crash.
 #[test]
-fn torn_write_is_not_damage() {
+fn inspect_does_not_report_a_torn_write_as_damage() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     for index in 1..=2 {

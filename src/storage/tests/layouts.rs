@@ -35,7 +35,7 @@ fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, V
 /// Some trailing bytes make an encoded configuration parse in the wrong layout too, so the test
 /// tries many different trailing bytes.
 #[test]
-fn both_configuration_layouts_decode_regardless_of_the_following_bytes() {
+fn old_and_current_membership_encodings_decode_whatever_bytes_follow() {
     let shapes: [(&[u64], &[u64]); 4] = [(&[3], &[]), (&[], &[4]), (&[3], &[1, 4]), (&[], &[])];
     let sequences = [0, 1, 2, 3, 4, 5].map(|low| if low == 0 { 0 } else { (1 << 40) + low });
     for ((removed, addresses), sequence) in shapes.iter().flat_map(|s| sequences.map(|q| (*s, q))) {

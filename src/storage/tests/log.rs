@@ -9,7 +9,7 @@ use crate::storage::{Disk, DiskFile, Error, Options, Record};
 use super::model::*;
 
 #[test]
-fn a_conflicting_entry_replaces_the_tail() {
+fn appending_a_conflicting_entry_replaces_the_tail_of_the_wal() {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = reopen(&disk, small()).unwrap();
     let old: Vec<_> = (1..=5).map(|index| command(index, 1, "old")).collect();
@@ -52,7 +52,7 @@ fn received_snapshot_resets_the_log_and_frees_old_segments() {
 }
 
 #[test]
-fn log_keeps_the_membership_of_the_first_start() {
+fn reopening_the_wal_ignores_a_different_initial_membership() {
     let disk = SimDisk::new(1);
     reopen(&disk, small()).unwrap();
     let others = Configuration::of_voters([node(5)]);
@@ -63,7 +63,7 @@ fn log_keeps_the_membership_of_the_first_start() {
 
 /// A member that has only voted and logged the first entry holds nothing worth keeping.
 #[test]
-fn vote_and_first_entry_do_not_count_as_data() {
+fn directory_with_only_a_vote_and_the_first_log_entry_counts_as_having_no_data() {
     let disk = SimDisk::new(1);
     let has_data = || crate::storage::has_data(&disk);
     assert!(!has_data(), "it is empty");
@@ -84,7 +84,7 @@ fn vote_and_first_entry_do_not_count_as_data() {
 }
 
 #[test]
-fn every_kind_of_entry_round_trips() {
+fn every_kind_of_entry_round_trips_through_the_wal() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     let joint = Configuration {
@@ -108,7 +108,7 @@ fn every_kind_of_entry_round_trips() {
 }
 
 #[test]
-fn commit_index_alone_causes_no_write() {
+fn wal_writes_nothing_when_only_the_commit_index_changes() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[command(1, 1, "a")]).unwrap();
@@ -128,7 +128,7 @@ fn commit_index_alone_causes_no_write() {
 }
 
 #[test]
-fn segments_are_recycled_and_bounded_in_number() {
+fn wal_segments_are_recycled_and_bounded_in_number() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     let mut created = 0;
@@ -152,7 +152,7 @@ fn segments_are_recycled_and_bounded_in_number() {
 }
 
 #[test]
-fn zeroing_method_of_spare_segments_depends_on_the_sync_size() {
+fn wal_preallocates_by_writing_zeros_after_small_syncs_but_not_after_large_syncs() {
     let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     let mut indexes = 1..;
     for (value_bytes, expected) in [(700, Zeros::Allocated), (1, Zeros::Written)] {
@@ -171,7 +171,7 @@ fn zeroing_method_of_spare_segments_depends_on_the_sync_size() {
 }
 
 #[test]
-fn a_recycled_segment_is_blank_before_it_is_written() {
+fn recycled_wal_segment_is_zeroed_before_reuse() {
     let disk = SimDisk::new(1);
     let file = disk.open("spare-0000000042", Access::Create).unwrap();
     file.write_at(&[0xaa; 4096], 0).unwrap();
@@ -204,7 +204,7 @@ fn a_recycled_segment_is_blank_before_it_is_written() {
 }
 
 #[test]
-fn replay_stops_at_the_visitors_first_error() {
+fn wal_replay_stops_at_the_first_error_from_its_callback() {
     #[derive(Debug)]
     struct Unknown;
     impl From<Error> for Unknown {

@@ -11,7 +11,7 @@ use crate::storage::{self, Disk as _, Error, Identity, Options, RealDisk, Rejoin
 use super::model::*;
 
 #[test]
-fn log_survives_a_restart() {
+fn wal_on_a_real_disk_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path().join("deep/data")).unwrap();
     let options = Options {
@@ -69,7 +69,7 @@ fn preallocated_segment_reads_as_zeros_on_every_file_system() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused() {
+fn opening_a_data_directory_fails_while_it_is_locked() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let (data, _) = reopen(&disk, small()).unwrap();
@@ -103,7 +103,7 @@ fn directory_of_another_member_is_refused() {
 /// The directory must be reported as belonging to another member. If it were reported as damaged,
 /// its data would be removed.
 #[test]
-fn rebuilt_directory_of_another_member_is_refused_as_foreign() {
+fn opening_another_members_rebuilt_directory_reports_a_wrong_owner_instead_of_damage() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let rejoined = Rejoined { cluster_id: identity().cluster_id, term: Term(7) };

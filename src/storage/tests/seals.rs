@@ -61,7 +61,7 @@ fn emptied_newest_segment_is_reported_as_damage() {
 }
 
 #[test]
-fn startup_adds_missing_seals_to_full_segments() {
+fn startup_adds_missing_trailers_to_full_wal_segments() {
     let disk = log_of(7);
     let names = segments(&disk);
     for name in &names {
@@ -76,7 +76,7 @@ fn startup_adds_missing_seals_to_full_segments() {
 }
 
 #[test]
-fn crash_during_a_segment_switch_is_not_damage() {
+fn crash_during_a_wal_segment_switch_is_not_reported_as_damage() {
     for (at, seed) in (0..40).flat_map(|at| (0..8).map(move |seed| (at, seed))) {
         let disk = SimDisk::new(seed);
         let (mut dir, _) = reopen(&disk, small()).unwrap();

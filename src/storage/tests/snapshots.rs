@@ -62,7 +62,7 @@ fn full_disk_during_a_snapshot_leaves_the_log_intact() {
 }
 
 #[test]
-fn snapshot_unknown_to_the_log_is_removed() {
+fn startup_removes_snapshot_files_that_the_wal_does_not_refer_to() {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = reopen(&disk.for_process(), small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
@@ -134,7 +134,7 @@ fn received_snapshot_file_is_kept_only_if_raft_accepts_it() {
 }
 
 #[test]
-fn misplaced_chunks_are_detected() {
+fn snapshot_reader_detects_chunks_at_the_wrong_position() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();
@@ -175,7 +175,7 @@ fn misplaced_chunks_are_detected() {
 }
 
 #[test]
-fn snapshot_of_another_member_is_refused() {
+fn storage_refuses_a_snapshot_file_written_by_another_member() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();

@@ -68,7 +68,7 @@ pub(crate) enum HeaderBytes {
     Blank,
     /// A valid header in the supported format version.
     Valid(Header),
-    /// A header with a good checksum, of a later version.
+    /// A header with a valid checksum, but in a newer format version than this release supports.
     Future(u16),
     /// Neither blank nor valid.
     Damaged,

@@ -144,7 +144,7 @@ impl<D: Disk> Wal<D> {
         &self.state.base
     }
 
-    /// The error for a command in this log that only a later release understands.
+    /// Builds the error to report when the log contains a command from a newer release.
     pub(crate) fn of_later_release(&self) -> Error {
         Error::unknown_layout(self.disk.path(""), frame::VERSION)
     }
@@ -280,7 +280,7 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Takes the result of a [`SpareJob`].
+    /// Adds the preallocated file that a [`SpareJob`] has created, for use as a later segment.
     pub fn add_spare(&mut self, spare: SpareSegment<D>) {
         let reserve = spare.name == segment::RESERVE;
         self.spares.reserve_exists |= reserve;
@@ -306,7 +306,7 @@ impl<D: Disk> Wal<D> {
         };
     }
 
-    /// Whether the next segment is ready.
+    /// Whether a preallocated file is ready to become the next segment.
     pub fn has_spare(&self) -> bool {
         self.spares.ready.is_some()
     }

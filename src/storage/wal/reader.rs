@@ -30,13 +30,14 @@ use super::{Active, Sealed, SpareKind, SpareSegments, Wal};
 pub enum Record {
     /// An entry. It replaces all earlier replayed entries with the same or a higher index.
     Entry(Entry),
-    /// Term, vote and commit index. No later record replaces entries up to `commit`.
+    /// A term, vote and commit index. The entries up to that commit index are final: no later
+    /// record replaces them.
     HardState(HardState),
     /// All entries replayed so far must be discarded.
     Restart,
 }
 
-/// A log that was found and checked, and is not replayed yet.
+/// A reader for a write-ahead log that has been opened and validated, but not yet replayed.
 pub struct WalReader<D: Disk> {
     disk: D,
     options: Options,
@@ -340,14 +341,16 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
         return Err(reader.corrupt(0, "the segment's start record marks this segment as obsolete"));
     }
     if start.segment_bytes != reader.file_bytes() {
-        let what =
-            format!("the length has changed: the file was {} bytes long", start.segment_bytes);
+        let what = format!(
+            "the length has changed: the file was {} bytes long when the segment began",
+            start.segment_bytes
+        );
         return Err(reader.corrupt(reader.file_bytes(), what));
     }
     Ok(start)
 }
 
-/// The state of the replay, which passes the records of each segment to `visit`.
+/// The state of a log replay, which passes the records of each segment to `visit`.
 struct Replay<V> {
     base: Index,
     /// The index of the last entry that has been passed to `visit`.
@@ -427,8 +430,8 @@ impl<V> Replay<V> {
                 self.handed_out = entry.id.index;
                 (self.visit)(Record::Entry(entry))
             }
-            // An entry that the base snapshot covers still overwrites all later entries, so discard
-            // the entries replayed so far.
+            // This entry is not replayed, because the base snapshot covers it. But writing it
+            // truncated the log at its index, so discard the entries replayed so far.
             LogRecord::Entry(_) => self.restart(),
             LogRecord::Snapshot(_) => {
                 self.volume.restart();

@@ -285,5 +285,8 @@ fn displaced(found: Place, expected: Place) -> String {
     if (found.segment, found.offset_bytes) == (expected.segment, expected.offset_bytes) {
         return "a record group does not continue the one before it".to_owned();
     }
-    format!("found a misplaced group of segment {} byte {}", found.segment, found.offset_bytes)
+    format!(
+        "found a misplaced group of segment {}; these records belong at byte {} there",
+        found.segment, found.offset_bytes
+    )
 }

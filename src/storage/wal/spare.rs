@@ -85,7 +85,8 @@ pub struct SpareJob<D: Disk> {
 }
 
 impl<D: Disk> SpareJob<D> {
-    /// A job that creates a new file and writes zeros to it. It may use the last free space.
+    /// A job that creates a new file and writes zeros to it. The job runs even if the file takes
+    /// all the remaining disk space.
     pub(crate) fn new(disk: &D, name: String, bytes: u64) -> Self {
         let (disk, zeros) = (disk.clone(), Zeros::Written);
         Self { disk, name, reuse: false, bytes, zeros, left_bytes: 0, sealed: None }
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spare_segments_skip_writing_zeros_only_while_most_syncs_are_large() {
+    fn wal_preallocation_skips_writing_zeros_only_while_most_syncs_are_large() {
         let (options, mut recent) = (Options::default(), RecentSyncs::default());
         for (count, bytes, expected) in [
             (1000, 500, Zeros::Written),

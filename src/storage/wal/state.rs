@@ -55,7 +55,7 @@ impl LogState {
                     return Err("the term decreases");
                 }
                 if next.commit < self.hard_state.commit {
-                    return Err("the commit index decreases");
+                    return Err("a log record lowers the commit index");
                 }
                 self.hard_state = *next;
             }
@@ -70,7 +70,7 @@ impl LogState {
             }
             LogRecord::Snapshot(base) => {
                 if base.last.index < self.base.last.index {
-                    return Err("the snapshot index decreases");
+                    return Err("a log record lowers the snapshot index");
                 }
                 self.last = base.last;
                 self.base = base.clone();
