@@ -1,5 +1,5 @@
-//! Addresses of members: wrong addresses, new members with an id that is in use, and how an
-//! operator corrects both.
+//! Tests of addresses of members: wrong addresses, new members with an id that is in use, and how
+//! an operator corrects both.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn peer_urls(client: &Client, id: u64) -> Vec<String> {
 
 /// A second wrong address would cost the quorum, so it is refused until the first is corrected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn address_change_is_refused_while_the_previous_new_address_is_unreachable() {
+async fn second_address_change_is_refused_while_the_first_moved_member_is_unreachable() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let (first, second) = (cluster.others(lead.id)[0], cluster.others(lead.id)[1]);
@@ -63,7 +63,7 @@ async fn address_change_is_refused_while_the_previous_new_address_is_unreachable
 
 /// `RAFT_PEER_OVERRIDES` takes precedence over a wrong address in the Raft log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_overrides_addresses_from_the_environment() {
+async fn peer_overrides_variable_takes_precedence_over_a_wrong_stored_address() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let moved = cluster.others(lead.id)[0];
@@ -110,7 +110,7 @@ async fn an_operator_overrides_addresses_from_the_environment() {
 /// The id of a healthy member is claimed twice: by a machine with an empty directory, and through
 /// `NodeRegistration`. Neither claim may replace that member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn join_with_used_id_is_refused_and_changes_no_address() {
+async fn join_with_the_id_of_a_healthy_member_is_refused_and_changes_no_address() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let taken = cluster.others(lead.id)[0];
@@ -134,7 +134,7 @@ async fn join_with_used_id_is_refused_and_changes_no_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joiner_that_cannot_bind_is_not_added() {
+async fn joining_node_that_cannot_bind_its_port_does_not_become_a_member() {
     let mut cluster = Cluster::start(Options::single()).await;
     let occupied = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = occupied.local_addr().expect("an address").to_string();
@@ -145,7 +145,7 @@ async fn joiner_that_cannot_bind_is_not_added() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joiner_with_bad_files_is_not_added() {
+async fn joining_node_with_invalid_file_paths_exits_before_it_becomes_a_member() {
     let mut cluster = Cluster::start(Options::single()).await;
     let tokens = "jwt,sign-method=RS256,pub-key=/nowhere/key.pem";
     let wrong = [("RAFT_AUTH_TOKEN", tokens), ("RAFT_AUDIT_LOG", "/nowhere/audit.json")];

@@ -1,4 +1,4 @@
-//! The configuration in `deploy/haproxy`, with a real haproxy in front of real members.
+//! Tests of the configuration in `deploy/haproxy`, with a real haproxy in front of real members.
 
 use std::process::Command;
 
@@ -53,7 +53,7 @@ impl Balancer {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs haproxy"]
-async fn writes_follow_the_leader_through_haproxy() {
+async fn haproxy_routes_writes_to_the_new_leader_after_a_leader_change() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let balancer = Balancer::start(&mut cluster);

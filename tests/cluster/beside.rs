@@ -1,4 +1,4 @@
-//! Commands that run on a member's host and take their settings from the running member.
+//! Tests of commands that run on a member's host and take their settings from the running member.
 
 use harness::steps::launcher::{Launched, directory};
 use harness::tls::Files;
@@ -16,7 +16,7 @@ fn run(member: &Member, value: &str, command: &str) -> (Option<i32>, String) {
 }
 
 #[tokio::test]
-async fn commands_find_the_flags_of_the_only_matching_member() {
+async fn cli_commands_take_their_settings_from_the_member_running_on_the_same_host() {
     let (root, files) = (directory(), Files::new());
     let [mut first, mut second] = [1, 2].map(|n| Launched::with_certificates(n, &root, &files));
     first.member.set(MARK.0, MARK.1);
@@ -45,7 +45,7 @@ async fn commands_find_the_flags_of_the_only_matching_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn relative_archive_path_uses_the_working_directory_of_the_process_that_set_it() {
+async fn cli_resolves_a_members_relative_archive_path_in_the_members_working_directory() {
     const URL: (&str, &str) = ("RAFT_ARCHIVE_URL", "./archive");
     let options = Options::single().env(URL.0, URL.1).env(MARK.0, "56058");
     let mut cluster = Cluster::prepare(options).await;
@@ -67,7 +67,7 @@ async fn relative_archive_path_uses_the_working_directory_of_the_process_that_se
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_prefer_the_running_member_to_the_default_directory() {
+async fn cli_commands_use_the_running_members_data_directory_instead_of_the_default() {
     let (mut cluster, home) = (Cluster::prepare(Options::single()).await, directory());
     std::fs::create_dir_all(home.path().join("data/node1")).expect("a leftover");
     cluster.member(1).start_after(&format!("cd '{}'", home.path().display()));

@@ -1,4 +1,5 @@
-//! How commands reach a cluster: etcdctl's flags and variables, failover, and their errors.
+//! Tests how CLI commands reach a cluster: etcdctl's flags and variables, failover, and their
+//! errors.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,7 +19,7 @@ fn run(program: PathBuf, line: &str, variables: &[(&str, &str)]) -> (i32, String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_fail_over_when_the_first_endpoint_is_frozen() {
+async fn cli_commands_fail_over_when_the_first_endpoint_is_frozen() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::default().long_timeouts().env(INTERVAL, "200");
     let url = folder.path().display().to_string();
@@ -45,7 +46,7 @@ async fn commands_fail_over_when_the_first_endpoint_is_frozen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connection_error_names_the_missing_flag() {
+async fn cli_connection_error_names_the_missing_flag() {
     let files = Files::new();
     let options = Options::single().env("RAFT_TLS_CLIENT_AUTH", "required");
     let options = options.env("RAFT_ROOT_PASSWORD", "secret").env("RAFT_BCRYPT_COST", "4");
@@ -85,7 +86,7 @@ async fn load_generator_uses_the_endpoints_variable_of_etcdctl() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_connect_with_system_cas_and_etcdctl_flags() {
+async fn cli_commands_connect_with_system_cas_and_etcdctl_flags() {
     let (files, other_files) = (Files::new(), Files::new());
     let mut cluster =
         files.cluster(Options::single().env("RAFT_TLS_CLIENT_AUTH", "optional")).await;
@@ -125,7 +126,7 @@ async fn commands_connect_with_system_cas_and_etcdctl_flags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_reports_the_health_of_all() {
+async fn cluster_health_command_reports_all_members_through_a_single_endpoint() {
     let mut cluster = Cluster::start(Options::default()).await;
     let line = format!("health --cluster --endpoints {}", cluster.member(3).client_addr);
     let reports = async |code: i32, expected: &str| {

@@ -7,7 +7,7 @@ use raft_node::proto::etcdserverpb as pb;
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_older_than_its_retention_is_compacted_under_each_leader() {
+async fn auto_compaction_of_old_history_continues_after_a_leader_change() {
     let options = Options::default().long_timeouts().env("RAFT_AUTO_COMPACTION_RETENTION", "1s");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;

@@ -1,4 +1,5 @@
-//! Wrong configurations: the process exits with the right code and one line for each error.
+//! Tests of wrong configurations: the process exits with the right code and one line for each
+//! error.
 
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
@@ -18,7 +19,7 @@ async fn misspelt_variable_prevents_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orchestrator_variables_are_accepted() {
+async fn member_starts_despite_the_service_variables_that_kubernetes_injects() {
     let mut cluster = lone().await;
     for (name, value) in [
         ("RAFT_SERVICE_HOST", "10.0.0.7"),
@@ -97,7 +98,7 @@ async fn quotes_are_stripped_from_the_data_directory_unless_the_quoted_path_exis
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_peer_port_makes_both_members_log_the_variable_to_fix() {
+async fn member_on_a_wrong_peer_port_and_its_peer_both_log_which_variable_to_fix() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(3).set("RAFT_PEER_LISTEN", &format!("localhost:{}", free_port()));
     for id in [1, 2, 3] {
@@ -146,7 +147,7 @@ async fn version_and_help_need_no_environment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn output_error_fails_a_command_but_a_closed_pipe_does_not() {
+async fn cli_command_fails_on_an_output_error_other_than_a_closed_pipe() {
     let mut cluster = Cluster::start(Options::single()).await;
     let member = cluster.member(1);
     let drill = || Command::new(harness::programs::drill());

@@ -1,5 +1,5 @@
-//! Imitates a Kubernetes API server at each member while two leaders fail. Each server makes
-//! conditional writes, lists in pages, keeps a watch cache and compacts.
+//! Tests the cluster with a simulated Kubernetes API server at each member while two leaders fail.
+//! Each server makes conditional writes, lists in pages, keeps a watch cache and compacts.
 //!
 //! The requests are those of `k8s.io/apiserver/pkg/storage/etcd3`. The test fails if a cache finds
 //! that an event is missing, repeated or out of order, or has the wrong previous value.
@@ -37,7 +37,7 @@ const CHANGES: usize = 300;
 /// The pause between two requests of one client, which leaves CPU time for other tests.
 const PAUSE: Duration = Duration::from_millis(4);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
-/// A bound on how long the caches take to see the last change.
+/// The maximum time to wait until the watch caches have received the last change.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 type Objects = BTreeMap<Bytes, KeyValue>;
@@ -348,7 +348,7 @@ struct Segment {
     end: i64,
 }
 
-/// The objects as an API server serves them from memory.
+/// The watch cache of a simulated Kubernetes API server.
 struct Cache {
     objects: Objects,
     /// The revision up to which events and progress notifications show the cache to be complete.
@@ -465,7 +465,7 @@ async fn grant(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn api_server_caches_stay_consistent_through_leader_failures() {
+async fn kubernetes_api_server_caches_stay_consistent_through_leader_failures() {
     let options = Options::default().env("RAFT_WATCH_PROGRESS_INTERVAL_MS", "100");
     // Use as many client threads as a large machine would, regardless of the cores here.
     let mut cluster = Cluster::start(options.env("RAFT_CLIENT_THREADS", "8")).await;

@@ -55,7 +55,7 @@ async fn depose(lab: &Lab, kinds: &[&str]) {
 }
 
 #[tokio::test]
-async fn leader_faults_cause_an_election_and_lose_no_data() {
+async fn lab_faults_on_the_leader_cause_an_election_and_lose_no_data() {
     let lab = Lab::start(&[]).await;
     served(&lab.endpoints[0], "kv/put", KEY).await;
     depose(&lab, &["stop", "kill", "freeze", "lose-disk", "partition", "one-way"]).await;
@@ -92,7 +92,7 @@ async fn lab_faults_can_lose_replies_compact_history_and_withhold_keep_alives() 
 }
 
 #[tokio::test]
-async fn silent_member_accepts_connections_and_killed_member_refuses_them() {
+async fn lab_member_accepts_connections_when_silenced_but_refuses_them_when_killed() {
     let lab = Lab::start(&["--members=5"]).await;
     lab.order(&format!("fault silent node5 {LONG}")).expect("a fault");
     lab.order(&format!("fault kill node4 {LONG}")).expect("a fault");
@@ -129,7 +129,7 @@ async fn members_exit_when_the_lab_exits() {
 }
 
 #[tokio::test]
-async fn outage_stops_all_members_and_loses_nothing() {
+async fn labs_outage_fault_stops_all_members_and_loses_no_data() {
     let lab = Lab::start(&[]).await;
     served(&lab.endpoints[0], "kv/put", KEY).await;
     lab.order(&format!("fault outage {LONG}")).expect("a fault");
@@ -145,7 +145,7 @@ async fn outage_stops_all_members_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn replicas_serve_but_do_not_count_towards_the_quorum() {
+async fn lab_replicas_serve_but_do_not_count_towards_the_quorum() {
     let lab = Lab::start(&["--replicas=2"]).await;
     served(&lab.endpoints[4], "kv/put", KEY).await;
     assert!(lab.order("fault hand-over node4").is_err_and(|why| why.contains("node1 to node3")));
@@ -155,13 +155,14 @@ async fn replicas_serve_but_do_not_count_towards_the_quorum() {
     served(&lab.endpoints[0], "kv/deleterange", KEY).await;
     let stale = r#"{"key":"YQ==","serializable":true}"#;
     assert!(served(&lab.endpoints[4], "kv/range", stale).await.contains(r#""count":"1""#));
-    // Both replicas are unreachable, so two of the five members must be able to elect a leader.
+    // Kill the leader while both replicas are unreachable. The two remaining voters must still
+    // elect a leader, because replicas do not count towards the quorum.
     depose(&lab, &["kill"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn leader_faults_cause_an_election_in_etcd() {
+async fn lab_faults_on_the_leader_cause_an_election_in_a_real_etcd_cluster() {
     let lab = Lab::start(&[&format!("--etcd={}", harness::etcd::binary().display())]).await;
     depose(&lab, &["partition", "kill"]).await;
     assert!(
@@ -198,27 +199,27 @@ pub fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> St
 }
 
 #[test]
-fn exit_code_and_reports_reflect_the_outcome_of_the_command() {
+fn lab_does_not_pass_an_application_that_fails_or_stays_idle() {
     judged(&[], "put; exit 3", 1, "Failed: the command ended with exit status: 3");
     judged(&[], "true", 1, "Failed: the command sent no request");
     judged(&[], "put; sleep 600 # <b>", 75, "Void: the application was idle");
 }
 
 #[test]
-fn lab_that_cannot_start_is_inconclusive() {
+fn lab_verdict_is_inconclusive_when_the_lab_cannot_start() {
     judged(&["--binary=/bin/false"], "put", 75, "does not start");
     judged(&["--scenario=forget-tokens"], "put", 75, "tokens need --login");
 }
 
 #[test]
-fn scenario_may_name_only_members_that_exist() {
+fn lab_refuses_a_scenario_that_names_a_nonexistent_member() {
     judged(&["--scenario=client-delay:node4"], "put", 75, "has 3 members, and no node4");
     let script = "while :; do put; sleep 0.2; done";
     judged(&["--scenario=client-delay:node3", LENIENT], script, 0, "Passed (faults: 1,");
 }
 
 #[test]
-fn failed_command_is_restarted_on_request() {
+fn lab_restarts_a_failed_application_when_given_the_restart_flag() {
     let script =
         "put; test -e crashed || { touch crashed; exit 3; }; while :; do put; sleep 0.2; done";
     let printed = judged(&["--restart", LENIENT], script, 0, "Passed (faults: 1,");
@@ -226,7 +227,7 @@ fn failed_command_is_restarted_on_request() {
 }
 
 #[test]
-fn lab_tests_an_application_with_tls_and_a_login_without_showing_its_password() {
+fn lab_does_not_print_the_password_of_an_application_that_logs_in_over_tls() {
     let options = ["--tls", "--login", "--scenario=expire-tokens,forget-tokens", LENIENT];
     let script =
         "echo $ETCDCTL_USER:$ETCDCTL_PASSWORD $ETCDCTL_ENDPOINTS; while :; do put; sleep 0.2; done";
@@ -246,7 +247,7 @@ fn lab_refuses_cacert_and_suggests_its_tls_flag() {
 }
 
 #[test]
-fn lab_repeats_a_short_command_and_judges_it_by_the_verify_script() {
+fn lab_reruns_a_short_lived_command_and_takes_the_verdict_from_the_verify_script() {
     let script = "put; echo >> runs; sleep 0.2";
     let options = [LENIENT, "--verify=test $(wc -l < runs) -gt 1"];
     judged(&options, script, 0, "Passed (faults: 1,");
@@ -254,7 +255,7 @@ fn lab_repeats_a_short_command_and_judges_it_by_the_verify_script() {
 }
 
 #[test]
-fn faults_start_only_after_the_ready_probe_passes() {
+fn lab_injects_faults_only_after_the_applications_ready_probe_passes() {
     // The probe passes at its 20th call. A lab that did not wait for it would finish earlier.
     let ready = "--ready=echo >> asked; test $(wc -l < asked) -ge 20";
     let options = [&format!("{LENIENT},not-ready"), ready, "--verify=test $(wc -l < asked) -gt 20"];
@@ -262,7 +263,7 @@ fn faults_start_only_after_the_ready_probe_passes() {
 }
 
 #[test]
-fn lab_reduces_a_scenario_that_fails_the_ready_probe_to_one_fault() {
+fn lab_minimises_a_failing_scenario_to_a_single_fault() {
     // The probe passes only once after each start of the application.
     let ready = "--ready=test -e started && rm started";
     let options = [LENIENT, ready, "--reduce", "--scenario=reset,reset"];
@@ -302,7 +303,7 @@ async fn balancer_stops_routing_to_a_silent_member() {
 }
 
 #[tokio::test]
-async fn token_faults_invalidate_the_applications_tokens() {
+async fn lab_token_faults_invalidate_the_applications_tokens() {
     let lab = Lab::start(&["--login"]).await;
     let login = format!(r#"{{"name":"app","password":"{}"}}"#, lab.variable("ETCDCTL_PASSWORD"));
     for (fault, is_reset) in [("expire-tokens", false), ("forget-tokens", true)] {

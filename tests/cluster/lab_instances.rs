@@ -24,7 +24,7 @@ fn verified(scenario: &str, verify: &str, script: &str) -> String {
 }
 
 #[test]
-fn kill_instance_also_kills_its_daemon_and_restarts_the_instance() {
+fn lab_kills_an_application_instance_with_its_daemon_and_then_restarts_it() {
     let script = format!(
         "echo $LAB_INSTANCE >> starts; (setsid sleep 600 & echo $! >> daemons$LAB_INSTANCE); {WORK}"
     );
@@ -37,7 +37,7 @@ fn kill_instance_also_kills_its_daemon_and_restarts_the_instance() {
 }
 
 #[test]
-fn freeze_instance_stops_the_instance_but_not_its_daemon() {
+fn lab_freezes_an_application_instance_but_not_the_daemon_that_it_spawned() {
     // The daemon records the process state of the instance's shell.
     let script = format!(
         "setsid sh -c 'while :; do grep State: /proc/$0/status >> states$LAB_INSTANCE; sleep 0.1; \
@@ -50,7 +50,7 @@ fn freeze_instance_stops_the_instance_but_not_its_daemon() {
 }
 
 #[test]
-fn probes_detect_two_leaders_and_report_the_downtime() {
+fn lab_probes_detect_two_application_leaders_and_report_the_downtime() {
     let probes = ["--leads=test -n \"$LAB_INSTANCE\"", "--ready=true"];
     let options = [&["--instances=2", LENIENT][..], &probes].concat();
     let printed = judged(&options, WORK, 1, "FAILED two-leaders: instance 1 and instance 2");
@@ -58,7 +58,7 @@ fn probes_detect_two_leaders_and_report_the_downtime() {
 }
 
 #[tokio::test]
-async fn probe_reaches_the_cluster_despite_the_faults_of_clients() {
+async fn labs_ready_probe_bypasses_the_faults_injected_into_client_connections() {
     let ready =
         format!("--ready='{}' put k v && echo >> answers", env!("CARGO_BIN_EXE_raft-drill"));
     let lab = Lab::start(&["--tls", &ready]).await;
@@ -137,7 +137,7 @@ async fn interactive_lab_cuts_off_one_instance_and_reports_a_verdict() {
 }
 
 #[tokio::test]
-async fn lost_request_is_not_applied_and_its_retry_is() {
+async fn write_dropped_by_the_labs_lose_request_fault_is_applied_only_when_retried() {
     let lab = Lab::start(&["--instances=2"]).await;
     let _writer = writer(&lab, 1);
     eventually("the fault", async || lab.order("fault lose-request 1 --duration-ms=600000")).await;

@@ -1,4 +1,4 @@
-//! Members that are started with etcd's command line.
+//! Tests of members that are started with etcd's command line.
 
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
@@ -22,7 +22,7 @@ async fn responds(addr: &str, path: &str, status: u16) {
 }
 
 #[tokio::test]
-async fn learner_is_added_started_and_promoted_as_by_kubeadm() {
+async fn kubeadms_steps_to_add_start_and_promote_a_learner_succeed() {
     let (root, files, probes) = (directory(), Files::new(), free_address());
     let [mut first, mut second] = [1, 2].map(|n| Launched::with_certificates(n, &root, &files));
     first.start(&initial_cluster(&[&first]));
@@ -99,7 +99,7 @@ async fn member_joins_with_the_variables_that_etcdctl_prints() {
 }
 
 #[tokio::test]
-async fn member_serves_plain_and_tls_urls_and_no_keys_on_its_metrics_port() {
+async fn member_serves_keys_on_plain_and_tls_client_urls_but_not_on_its_metrics_port() {
     let (root, files) = (directory(), Files::new());
     let (plain, metrics) = (free_address(), free_address());
     let mut launched = Launched::with_certificates(1, &root, &files);
@@ -174,7 +174,7 @@ async fn root_password_has_no_effect_on_an_existing_cluster() {
 }
 
 #[tokio::test]
-async fn txn_limit_restricts_requests_but_not_replicated_entries() {
+async fn member_applies_a_replicated_transaction_that_exceeds_its_own_max_txn_ops() {
     let root = directory();
     let mut all = [1, 2].map(|number| Launched::plain(number, &root));
     let flags = initial_cluster(&all.each_ref());
@@ -205,7 +205,7 @@ async fn txn_limit_restricts_requests_but_not_replicated_entries() {
 
 #[tokio::test]
 #[ignore = "needs openssl"]
-async fn self_signed_port_offers_only_the_listed_version_and_suite() {
+async fn self_signed_port_offers_only_the_configured_tls_version_and_cipher_suite() {
     let root = directory();
     let mut launched = Launched::new(1, &root, "http", "https");
     launched.start(
@@ -269,7 +269,7 @@ async fn binary_named_etcd_notifies_systemd() {
 }
 
 #[test]
-fn commands_print_and_exit_without_creating_files() {
+fn launcher_creates_no_files_for_version_help_or_print_env() {
     let root = directory();
     let run = |arguments: &[&str]| {
         let mut command = Launched::plain(1, &root).member.command();

@@ -1,4 +1,4 @@
-//! etcd's flags for listen addresses, log outputs and access restrictions.
+//! Tests of etcd's flags for listen addresses, log outputs and access restrictions.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -48,7 +48,7 @@ async fn tcp(addr: &str) -> TcpStream {
 }
 
 #[tokio::test]
-async fn readiness_is_logged_only_with_a_quorum() {
+async fn member_logs_that_it_is_ready_only_once_it_has_a_quorum() {
     let root = directory();
     let mut all = [1, 2].map(|number| Launched::plain(number, &root));
     let flags = initial_cluster(&all.each_ref());
@@ -62,7 +62,7 @@ async fn readiness_is_logged_only_with_a_quorum() {
 }
 
 #[tokio::test]
-async fn log_goes_to_each_output_and_a_file_is_appended_to() {
+async fn member_logs_to_every_configured_output_and_appends_to_an_existing_file() {
     let root = directory();
     let (mut launched, file) = (Launched::plain(1, &root), root.path().join("logs/etcd.log"));
     for (starts, more) in [(1, ",stdout"), (2, "")] {
@@ -83,7 +83,7 @@ async fn log_goes_to_each_output_and_a_file_is_appended_to() {
 }
 
 #[test]
-fn systemd_is_notified_in_the_abstract_namespace() {
+fn member_notifies_systemd_through_an_abstract_unix_socket() {
     let root = directory();
     let name = root.path().display().to_string();
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
@@ -99,7 +99,7 @@ fn systemd_is_notified_in_the_abstract_namespace() {
 
 /// Kubernetes' integration tests start etcd with these flags.
 #[tokio::test]
-async fn member_serves_only_a_unix_socket_and_survives_a_kill() {
+async fn member_listening_only_on_a_unix_socket_serves_again_after_a_kill() {
     let root = directory();
     let (mut launched, path) = (Launched::plain(1, &root), root.path().join("etcd.sock"));
     let url = format!("unix://{}", path.display());
@@ -129,7 +129,7 @@ async fn member_serves_only_a_unix_socket_and_survives_a_kill() {
 }
 
 #[tokio::test]
-async fn port_zero_is_logged_and_advertised_as_the_bound_port() {
+async fn member_configured_with_port_zero_logs_and_advertises_the_port_it_bound() {
     let root = directory();
     let mut launched = Launched::plain(1, &root);
     launched.start(
@@ -167,7 +167,7 @@ async fn metrics_port_and_unix_socket_use_tls_while_the_client_port_is_plain() {
 }
 
 #[tokio::test]
-async fn one_port_serves_both_schemes_and_the_whitelist_restricts_plain_http() {
+async fn host_whitelist_restricts_only_plain_http_on_a_port_that_also_serves_https() {
     let (root, files) = (directory(), Files::new());
     let mut launched = Launched::with_certificates(1, &root, &files);
     let addr = launched.member.client_addr.clone();

@@ -1,6 +1,6 @@
-//! Clusters of real processes on loopback, with real disks, under faults. The tests that run a load
-//! end with the same check: no acknowledged write is lost, no linearizable read was stale, and all
-//! members have the same data. [`api`] tests the client port.
+//! Tests of clusters of real processes on loopback, with real disks, under faults. The tests that
+//! run a load end with the same check: no acknowledged write is lost, no linearizable read was
+//! stale, and all members have the same data. [`api`] tests the client port.
 
 mod addresses;
 mod api;

@@ -1,4 +1,4 @@
-//! Members join and leave while clients write and read: nothing acknowledged is lost.
+//! Tests that no acknowledged write is lost when members join and leave under client load.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn all_initial_members_are_replaced_by_new_machines() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_can_be_removed_when_the_removal_needs_its_own_vote() {
+async fn member_removal_commits_even_if_the_quorum_needs_the_member_being_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.join(4, &[1], &[]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
@@ -86,7 +86,7 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
 /// The learner is removed while it is down. It must still learn of its removal after its restart,
 /// although it requests no votes and so gets no vote response that reports the removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learner_is_not_promoted_and_exits_when_removed() {
+async fn manually_added_learner_stays_a_learner_and_exits_when_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let address = format!("127.0.0.1:{}", harness::free_port());
@@ -177,7 +177,7 @@ async fn a_machine_joins_while_one_voter_is_down() {
 
 /// The partitioned member has missed the join, so it must accept a leader that it does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
+async fn member_that_joins_during_a_partition_is_accepted_as_leader_after_it_heals() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(50).await;
@@ -198,7 +198,7 @@ async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
 
 /// The member is registered through `NodeRegistration` before it first starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_added_by_client_joins_at_its_start() {
+async fn member_registered_in_advance_joins_the_cluster_when_it_first_starts() {
     let mut cluster = Cluster::start(Options::default()).await;
     let address = format!("127.0.0.1:{}", harness::free_port());
     let client = cluster.client(1).clone();
@@ -264,7 +264,7 @@ async fn new_node_at_a_dead_members_address_is_advised_to_reuse_that_members_id(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unsafe_bootstrap_setting_is_fatal_only_before_the_node_has_joined() {
+async fn unsafe_bootstrap_setting_stops_a_joining_node_but_only_warns_an_existing_member() {
     const REMEDY: &str = "Set RAFT_BOOTSTRAP=never";
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[("RAFT_BOOTSTRAP_SHARED", "true"), ("RAFT_BOOTSTRAP", "all")]);

@@ -1,4 +1,5 @@
-//! Quota checks for members that join or are rebuilt, and the cleanup after a member's removal.
+//! Tests of quota checks for members that join or are rebuilt, and the cleanup after a member's
+//! removal.
 
 use std::fs;
 
@@ -24,7 +25,7 @@ async fn is_refused(cluster: &mut Cluster, id: u64, setting: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voter_is_refused_until_its_quota_covers_the_data() {
+async fn node_cannot_become_a_voter_while_the_clusters_data_exceed_its_quota() {
     let mut cluster = with_values(Options::default(), 3).await;
     cluster.join(4, &[2], &[SMALL]);
     is_refused(&mut cluster, 4, "Set its RAFT_QUOTA_BYTES").await;
@@ -61,7 +62,7 @@ async fn replica_over_its_quota_accepts_writes_but_cannot_be_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removal_deletes_the_members_metrics_and_instance_record() {
+async fn removing_a_member_deletes_its_metrics_and_its_recorded_directory_id() {
     let mut cluster = Cluster::start(Options::single()).await;
     let addr = cluster.member(1).client_addr.clone();
     let file = cluster.member(1).data_dir.join("instances");

@@ -1,5 +1,6 @@
-//! A member with `RAFT_PREFERRED_LEADER` takes leadership after its start and after an absence, but
-//! does not undo an operator's leadership transfer. `RAFT_LEADER_PRIORITY` ranks several members.
+//! Tests that a member with `RAFT_PREFERRED_LEADER` takes leadership after its start and after an
+//! absence, but does not undo an operator's leadership transfer. `RAFT_LEADER_PRIORITY` ranks
+//! several members.
 
 use std::time::Duration;
 

@@ -165,7 +165,7 @@ async fn partitioned_replica_reports_its_lag_and_can_force_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_replica_does_not_serve_a_stale_store_as_current() {
+async fn restarted_replica_never_serves_a_read_that_lacks_its_last_recorded_write() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1h")]).await;
     let revision = cluster.client(2).put("key", "value").await.expect("written");
@@ -190,7 +190,7 @@ async fn restarted_replica_does_not_serve_a_stale_store_as_current() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learner_becomes_a_replica_only_if_its_role_variable_says_so() {
+async fn learner_accepts_writes_only_after_raft_role_is_set_to_replica() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     let address = format!("127.0.0.1:{}", free_port());

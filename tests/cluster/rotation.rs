@@ -1,5 +1,5 @@
-//! A member that cannot serve forwards its clients' calls, or makes the clients try another member.
-//! `tests/clients/walk_rotation.py` tests the same with published client libraries.
+//! Tests that a member that cannot serve forwards its clients' calls, or makes the clients try
+//! another member. `tests/clients/walk_rotation.py` tests the same with published client libraries.
 
 use std::process::Command;
 
@@ -39,7 +39,7 @@ async fn keep_starting(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn starting_member_forwards_calls_but_not_probes() {
+async fn starting_member_forwards_client_calls_but_answers_health_probes_itself() {
     let mut cluster = Cluster::start(linked()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     keep_starting(&mut cluster).await;
@@ -73,7 +73,7 @@ async fn starting_member_forwards_calls_but_not_probes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_stream_ends_when_its_voter_is_cut_off() {
+async fn forwarded_stream_ends_when_the_voter_that_serves_it_is_partitioned() {
     let mut cluster = Cluster::start(linked()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     keep_starting(&mut cluster).await;
@@ -107,7 +107,7 @@ async fn member_removal_does_not_fail_writes_in_flight() {
 const AS_ROOT: &str = "eyJjZXJ0aWZpY2F0ZV9uYW1lIjoicm9vdCIsInVzZXNfanNvbiI6ZmFsc2V9";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_call_has_the_rights_of_its_certificate() {
+async fn forwarded_call_is_authorised_by_the_clients_certificate() {
     let files = Files::new();
     let mut cluster = started(files.cluster(linked()).await).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
@@ -137,7 +137,7 @@ async fn forwarded_call_has_the_rights_of_its_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_json_call_has_the_rights_of_its_token() {
+async fn forwarded_json_call_is_authorised_by_the_clients_token() {
     let (mut cluster, leader) = with_users(linked()).await;
     let root = login(&mut cluster, leader, "root").await;
     done(&mut cluster, leader, "maintenance/transfer-leadership", &root, r#"{"targetID":1}"#).await;
@@ -149,7 +149,7 @@ async fn forwarded_json_call_has_the_rights_of_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tunnel_is_refused_without_proof_of_the_member_id() {
+async fn peer_port_refuses_a_forwarding_tunnel_from_a_caller_with_an_unproven_member_id() {
     let cluster = Cluster::start(Options::default()).await;
     let header = cluster.client(1).status().await.expect("a status").header.unwrap();
     for from in [2, 9] {

@@ -1,5 +1,5 @@
-//! Users on a real cluster: a login is valid on every member and after crashes and restarts, and a
-//! change applies to all later requests. The cluster's own commands need no user.
+//! Tests of users on a real cluster: a login is valid on every member and after crashes and
+//! restarts, and a change applies to all later requests. The cluster's own commands need no user.
 
 use futures_util::future::join_all;
 use harness::http::Exchange;
@@ -25,7 +25,7 @@ async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_is_valid_at_member_that_lags_behind_auth_enable() {
+async fn token_is_accepted_by_a_member_that_has_not_yet_applied_auth_enable() {
     let (mut cluster, lead) = with_users(Options::default().long_timeouts()).await;
     let late = cluster.others(lead)[0];
     let addr = cluster.member(late).client_addr.clone();
@@ -63,7 +63,7 @@ async fn thousand_concurrent_logins_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queued_logins_retain_no_long_name_or_password() {
+async fn pending_logins_do_not_hold_oversized_names_or_passwords_in_memory() {
     const LOGINS: usize = 150;
     const LONG_BYTES: usize = 1 << 20;
     let mut cluster = Cluster::start(Options::single().env("RAFT_BCRYPT_COST", "31")).await;

@@ -1,4 +1,4 @@
-//! Watches on a member that stops or crashes.
+//! Tests of watches on a member that stops or crashes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Alarms over gRPC: raised, enforced by every member, listed, and cleared.
+//! Tests of alarms over gRPC: raised, enforced by every member, listed, and cleared.
 
 use harness::steps::console::doctor_says;
 use harness::{self, Client, Cluster, Options, TIMEOUT, within};
@@ -122,7 +122,7 @@ async fn corrupt_alarm_allows_reads_and_refuses_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lagging_follower_accepts_writes_after_disarm() {
+async fn lagging_follower_accepts_writes_as_soon_as_the_nospace_alarm_is_disarmed() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let lagging = cluster.others(lead.id)[0];

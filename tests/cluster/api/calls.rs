@@ -1,5 +1,5 @@
-//! Unusual calls of other clients: cancelled, limited in time, compressed, with much metadata, or
-//! with an authority that HTTP/2 does not allow.
+//! Tests of unusual calls of other clients: cancelled, limited in time, compressed, with much
+//! metadata, or with an authority that HTTP/2 does not allow.
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -127,7 +127,7 @@ async fn cancelled_calls_keep_the_connection_usable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn peer_port_tolerates_cancelled_calls() {
+async fn peer_port_keeps_a_connection_open_after_many_cancelled_calls() {
     let mut cluster = Cluster::start(Options::single()).await;
     let connection = Connection::open(&cluster.member(1).peer_addr.clone()).await;
     connection.put("before").await.expect("an answer");
@@ -138,7 +138,7 @@ async fn peer_port_tolerates_cancelled_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn call_ends_at_client_deadline() {
+async fn blocked_grpc_call_fails_with_deadline_exceeded_at_the_clients_timeout() {
     let mut cluster = Cluster::start(Options::single()).await;
     let connection = Connection::open(&cluster.member(1).client_addr.clone()).await;
     let head = || Connection::head("/v3lockpb.Lock/Lock");
@@ -232,7 +232,7 @@ async fn answered(connection: &mut TcpStream, stream: u32) -> Vec<u8> {
 /// An invalid `:authority` header must be accepted, because real clients send one: Go clients up to
 /// 3.5.0, and gRPC's C core if it is given a list of addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_ports_accept_any_http2_authority_header() {
+async fn client_and_peer_ports_accept_any_http2_authority_header() {
     const HEADERS: u8 = 1;
     const DATA: u8 = 0;
     let mut cluster = Cluster::start(Options::single()).await;
@@ -270,7 +270,7 @@ async fn both_ports_accept_any_http2_authority_header() {
 
 /// The client reads no response, so the member stops reading its requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_streams_get_backpressure_and_keep_their_connection() {
+async fn member_applies_backpressure_to_unread_streams_without_closing_the_connection() {
     let mut cluster = Cluster::start(Options::single()).await;
     let connection = Connection::open(&cluster.member(1).client_addr.clone()).await;
     let mut streams = Vec::new();

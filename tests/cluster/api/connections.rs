@@ -1,4 +1,4 @@
-//! Idle and silent connections, and the threads that serve connections.
+//! Tests of idle and silent connections, and the threads that serve connections.
 
 use std::time::{Duration, Instant};
 
@@ -95,8 +95,9 @@ async fn listen_backlog_holds_a_burst_of_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn client_port_has_the_configured_threads() {
-    // One thread accepts connections. It also serves them, unless there are several workers.
+async fn client_port_runs_the_configured_number_of_threads() {
+    // One thread accepts connections. With a setting of 1, that thread also serves them. A higher
+    // setting adds that many worker threads.
     for (configured, expected) in [("1", 1), ("5", 6)] {
         let options = Options::single().env("RAFT_CLIENT_THREADS", configured);
         let mut cluster = Cluster::start(options).await;

@@ -1,4 +1,4 @@
-//! The JSON gateway, as `curl` and the like use it.
+//! Tests of the JSON gateway, as `curl` and the like use it.
 
 use harness::http::{Exchange, gauge, get, post, request};
 use harness::steps::gateway::{called, single, value};
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::pages::without_leader;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_carry_grpc_code_and_matching_http_status() {
+async fn json_gateway_errors_carry_grpc_code_and_matching_http_status() {
     let (_cluster, addr) = single().await;
     let large =
         |bytes: usize| json!({"key": "Zm9v", "value": "QUJD".repeat(bytes / 3)}).to_string();
@@ -49,7 +49,7 @@ async fn errors_carry_grpc_code_and_matching_http_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_continues_after_request_body_ends() {
+async fn json_gateway_watch_continues_after_request_body_ends() {
     let (cluster, addr) = single().await;
     let body = r#"{"create_request":{"key":"aw=="}}"#;
     let mut watch = Exchange::begin(&addr, "/v3/watch", "", Some(body)).await;
@@ -70,7 +70,7 @@ async fn watch_continues_after_request_body_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_stream_is_full_duplex() {
+async fn json_gateway_watch_stream_is_full_duplex() {
     let (_cluster, addr) = single().await;
     let mut watch = Exchange::begin(&addr, "/v3/watch", "", None).await;
     watch.send(r#"{"create_request":{"key":"aw==","#).await;
@@ -84,7 +84,7 @@ async fn watch_stream_is_full_duplex() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_response_is_complete() {
+async fn json_gateway_returns_a_large_response_untruncated() {
     let (cluster, addr) = single().await;
     let client = cluster.client(1);
     let text = "v".repeat(300_000);
@@ -123,7 +123,7 @@ async fn gateway_request_that_requires_a_leader_fails_without_one() {
 
 /// Clients of the gateway parse each chunk as one object.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_message_of_a_stream_is_one_chunk() {
+async fn json_gateway_sends_each_stream_message_as_one_http_chunk() {
     let (_cluster, addr) = single().await;
     let values = [3, 40_000, 1_200_000, 3, 3].map(|bytes| "QUJD".repeat(bytes / 3));
     for value in &values {

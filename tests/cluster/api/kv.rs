@@ -58,7 +58,7 @@ async fn four_keys() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ranges_honour_limit_and_count() {
+async fn range_requests_honour_the_limit_count_only_and_keys_only_options() {
     let cluster = four_keys().await;
     let client = cluster.client(1);
     let all = client.range(range("\0", "\0")).await.expect("a read");
@@ -79,7 +79,7 @@ async fn ranges_honour_limit_and_count() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ranges_are_sorted_and_filtered() {
+async fn range_requests_honour_the_sort_and_filter_options() {
     let cluster = four_keys().await;
     let client = cluster.client(1);
     let by_value = pb::RangeRequest {
@@ -129,7 +129,7 @@ async fn keys_may_be_arbitrary_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_match_etcd() {
+async fn kv_service_returns_the_same_errors_as_etcd() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let text = "etcdserver: key is not provided";
@@ -180,7 +180,7 @@ async fn compaction_drops_history_permanently() {
 
 /// A large response must be neither truncated nor refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn response_may_exceed_the_request_limit() {
+async fn response_larger_than_the_request_size_limit_is_delivered_in_full() {
     let cluster = lone().await;
     let client = cluster.client(1);
     for count in 0..12 {
@@ -192,7 +192,7 @@ async fn response_may_exceed_the_request_limit() {
 }
 
 #[tokio::test]
-async fn hash_at_revision_survives_compaction_to_it() {
+async fn kv_hash_at_a_revision_is_unchanged_by_compacting_to_that_revision() {
     let cluster = lone().await;
     let client = cluster.client(1);
     for value in 2..=9 {

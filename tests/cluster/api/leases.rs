@@ -1,4 +1,4 @@
-//! Many leases of one client, and the order in which leases are listed.
+//! Tests of many leases of one client, and the order in which leases are listed.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -20,7 +20,7 @@ async fn grant(client: &Client, id: i64, ttl: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_are_listed_by_expiry() {
+async fn lease_list_is_sorted_by_expiry_time() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for (id, ttl) in [(1, 3000), (5, 2000), (3, 2000), (4, 2000), (2, 1000)] {

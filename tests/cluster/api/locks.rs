@@ -1,4 +1,4 @@
-//! Locks and elections that the server keeps for its clients.
+//! Tests of the server-side Lock and Election services.
 
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ async fn lock_waiter_gets_retryable_error_when_member_stops() {
     assert_eq!(refusal.code(), Code::Unavailable, "{refusal:?}");
 }
 
-/// Campaigns for `e` with the lease's number as the value.
+/// Campaigns in the election named `e`, and proposes the lease id as the leader's value.
 fn campaign(client: &Client, lease: i64) -> JoinHandle<Result<CampaignResult, Status>> {
     let mut elections = ElectionClient::new(client.channel());
     tokio::spawn(async move {
@@ -136,7 +136,7 @@ fn campaign(client: &Client, lease: i64) -> JoinHandle<Result<CampaignResult, St
 type CampaignResult = raft_node::proto::v3electionpb::CampaignResponse;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn observer_sees_every_leader_and_proclamation_across_failover() {
+async fn election_observer_sees_every_leader_and_proclamation_across_failover() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);

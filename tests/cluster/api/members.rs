@@ -1,4 +1,4 @@
-//! Membership and member status through etcd's services and through `NodeRegistration`.
+//! Tests of membership and member status through etcd's services and through `NodeRegistration`.
 
 use harness::{Client, Cluster, Options, TIMEOUT, eventually, within};
 use raft_node::proto::etcdserverpb as pb;
@@ -241,7 +241,7 @@ async fn registration_service_refuses_vote_requests_while_there_is_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registration_service_refuses_vote_requests_with_bootstrap_never() {
+async fn registration_service_grants_no_vote_when_raft_bootstrap_is_set_to_never() {
     for (bootstrap, is_granted) in [("never", false), ("majority", true)] {
         let mut cluster =
             Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", bootstrap)).await;

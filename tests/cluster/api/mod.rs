@@ -1,4 +1,4 @@
-//! The client port, tested with real processes over real sockets.
+//! Tests of the client port, with real processes over real sockets.
 //!
 //! The tests beside `kv` and `api` check etcd's semantics in detail; these check that they hold
 //! over the network.

@@ -1,4 +1,4 @@
-//! HTTP/1.1 on the client port, beside gRPC.
+//! Tests of HTTP/1.1 on the client port, beside gRPC.
 
 use harness::http::{gauge, get, request, request_with};
 use harness::{Cluster, Options, eventually};
@@ -42,7 +42,7 @@ const FAMILIES: [&str; 34] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_format_matches_content_type() {
+async fn metrics_endpoint_serves_the_format_that_its_content_type_declares() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("k", "v").await;
     let addr = cluster.member(1).client_addr.clone();

@@ -1,4 +1,4 @@
-//! Large responses: the memory and the time that they cost a member.
+//! Tests of large responses: the memory and the time that they cost a member.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Requests that a web page can make a browser send to a member.
+//! Tests of requests that a web page can make a browser send to a member.
 
 use harness::http::request_with;
 use harness::{Cluster, Options};
@@ -118,7 +118,7 @@ async fn json_gateway_refuses_cross_site_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_answer_options_and_head_without_cors_headers() {
+async fn health_endpoints_answer_options_and_head_requests_without_cors_headers() {
     let metrics = format!("127.0.0.1:{}", harness::free_port());
     let options = Options::single().env("RAFT_METRICS_LISTEN", format!("http://{metrics}"));
     let mut cluster = Cluster::start(options).await;

@@ -1,4 +1,5 @@
-//! Clients that read slowly keep their connections; clients that read nothing lose them.
+//! Tests that a member keeps the connection of a client that reads slowly, but disconnects a client
+//! that reads nothing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Snapshots as `etcdctl snapshot save` receives them, and clusters that are restored from them.
+//! Tests of snapshots as `etcdctl snapshot save` receives them, and clusters that are restored from
+//! them.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ async fn saved(client: &Client) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_streams_file_in_blobs_then_its_hash() {
+async fn snapshot_rpc_streams_the_backup_in_chunks_followed_by_its_hash() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     for key in 0..20 {
@@ -79,7 +80,7 @@ async fn new_cluster_restores_saved_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_restored_from_other_snapshot_is_rejected() {
+async fn cluster_rejects_a_member_that_was_restored_from_a_different_snapshot() {
     let old = Cluster::start(Options::single()).await;
     let file = |name: &str| old.root().join(name);
     for name in ["first.db", "second.db"] {
@@ -103,7 +104,7 @@ async fn member_restored_from_other_snapshot_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unusable_snapshot_fails_start_with_reason() {
+async fn restore_from_an_unusable_snapshot_fails_at_startup_and_gives_the_reason() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let file = cluster.root().join("saved.db");
     let of_etcd = include_bytes!("../../../src/backup/testdata/etcd-3.5.1.db").to_vec();

@@ -1,5 +1,5 @@
-//! The resources that watch streams use, especially many streams on one connection and streams that
-//! the client does not read.
+//! Tests of the resources that watch streams use, especially many streams on one connection and
+//! streams that the client does not read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

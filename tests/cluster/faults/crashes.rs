@@ -1,4 +1,4 @@
-//! SIGKILL and SIGSTOP under load, sent to a follower, to the leader or to all members.
+//! Tests of SIGKILL and SIGSTOP under load, sent to a follower, to the leader or to all members.
 
 use harness::{Cluster, Load, Options};
 
@@ -60,7 +60,7 @@ async fn rolling_crashes_lose_no_write() {
 
 /// A thawed leader does not know yet that it was replaced, and must not serve reads from its store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thawed_leader_serves_no_stale_read() {
+async fn deposed_leader_serves_no_stale_read_when_it_resumes_after_a_freeze() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Members with few file descriptors, and clients that hold silent connections.
+//! Tests of members with few file descriptors, and clients that hold silent connections.
 
 use harness::http::{Exchange, gauge, get};
 use harness::latency::{Asks, LatencyProbe};

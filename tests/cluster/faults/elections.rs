@@ -1,4 +1,4 @@
-//! A cluster elects a leader, and holds no needless elections afterwards.
+//! Tests that a cluster elects a leader, and holds no needless elections afterwards.
 
 use harness::{Cluster, Load, Options};
 

@@ -1,4 +1,5 @@
-//! Members must withstand a hostile host that reaches their peer ports and knows the cluster id.
+//! Tests that members withstand a hostile host that reaches their peer ports and knows the cluster
+//! id.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -100,7 +101,7 @@ fn instance_files(folder: &Path) -> Vec<(PathBuf, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn non_member_changes_no_state() {
+async fn peer_messages_from_a_non_member_do_not_change_the_cluster_state() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
@@ -145,7 +146,7 @@ async fn non_member_cannot_transfer_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn impostor_with_member_id_changes_no_state() {
+async fn host_that_impersonates_a_member_cannot_change_the_cluster_state() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");

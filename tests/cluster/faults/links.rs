@@ -1,4 +1,4 @@
-//! Networks that are partitioned, silent, one-way or slow.
+//! Tests of networks that are partitioned, silent, one-way or slow.
 
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ async fn cluster_serves_when_two_members_reach_only_the_third() {
 
 /// With intercontinental latency, no member may treat a slow peer as dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_links_delay_writes_without_elections() {
+async fn slow_network_links_delay_writes_but_cause_no_election() {
     let mut cluster = Cluster::start(Options::default().long_timeouts().linked()).await;
     let lead = cluster.settled().await;
     cluster.net().slow(Duration::from_millis(40));

@@ -1,4 +1,5 @@
-//! Under a memory limit, writes are refused before memory runs out, and the cluster recovers.
+//! Tests that, under a memory limit, writes are refused before memory runs out, and the cluster
+//! recovers.
 //!
 //! The tests set `RAFT_MEMORY_LIMIT_BYTES` and compare it with each process's peak memory, so they
 //! need no permission to create a cgroup.
@@ -89,7 +90,7 @@ async fn writes_are_refused_before_memory_runs_out() {
 /// A slow backup pins compacted versions in a follower's memory. The follower must limit them
 /// itself: the leader has freed these versions, so the quota does not stop further writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_backup_is_aborted_only_when_its_old_versions_fill_the_memory() {
+async fn slow_backup_is_aborted_only_when_the_key_versions_that_it_pins_fill_the_memory() {
     let options = Options::default().long_timeouts().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
     let mut cluster = Cluster::start(options).await;
     let leader = cluster.settled().await.id;

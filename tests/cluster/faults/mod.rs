@@ -1,4 +1,4 @@
-//! Faults of processes, hosts and networks.
+//! Tests of faults of processes, hosts and networks.
 
 mod crashes;
 mod descriptors;

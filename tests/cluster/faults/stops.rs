@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT: requests in progress are completed, and the exit code is 0.
+//! Tests of SIGTERM and SIGINT: requests in progress are completed, and the exit code is 0.
 
 use std::process::Command;
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn all_members_stop_together_and_come_back() {
 /// A member must exit even while a DNS lookup hangs, although the lookup's thread cannot be
 /// interrupted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stop_does_not_wait_for_dns_lookups() {
+async fn member_shutdown_does_not_wait_for_a_hanging_dns_lookup() {
     let root = tempfile::tempdir().expect("a directory");
     // Make lookups hang: the resolver first reads `HOSTALIASES`, which is a FIFO without a writer.
     let aliases = root.path().join("aliases");

@@ -1,4 +1,4 @@
-//! Log output that cannot be written: a full file system, or a pipe that is not read.
+//! Tests of log output that cannot be written: a full file system, or a pipe that is not read.
 
 use std::fs::File;
 use std::io::{PipeReader, Write};
@@ -101,7 +101,7 @@ async fn process_exits_although_its_log_output_is_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_command_exit_code_survives_unwritable_output() {
+async fn health_command_keeps_its_exit_code_when_its_output_is_unwritable() {
     let mut cluster = Cluster::start(Options::single()).await;
     let mut health = cluster.member(1).command();
     health.arg("health").stdout(full_disk()).stderr(full_disk());

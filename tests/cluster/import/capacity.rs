@@ -1,4 +1,4 @@
-//! Data that do not fit the quota or the memory limit.
+//! Tests of importing and restoring data that exceed the quota or the memory limit.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The dry run of a migration: `raft-node etcd --check`.
+//! Tests of the dry run of a migration: `raft-node etcd --check`.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ fn assert_report(host: &Host, code: i32, parts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn check_prints_a_complete_report_and_writes_nothing() {
+async fn migration_dry_run_prints_a_complete_report_and_writes_nothing() {
     let (root, files) = (tempfile::tempdir().expect("a directory"), Files::new());
     let mut host = Host::new(root.path(), "one");
     assert_report(&host, 1, &["has no data of etcd"]);

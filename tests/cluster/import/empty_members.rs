@@ -1,4 +1,5 @@
-//! Migrations in which some members have lost their volumes while others still have etcd's data.
+//! Tests of migrations in which some members have lost their volumes while others still have etcd's
+//! data.
 
 use std::fs;
 
@@ -22,7 +23,7 @@ async fn with_two_emptied() -> Deployment {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
+async fn only_member_with_etcd_data_can_migrate_alone_by_forcing_a_new_cluster() {
     let mut deployment = with_two_emptied().await;
     let (survivor, emptied) = deployment.hosts.split_first_mut().expect("three");
     assert!(emptied[0].refusal().await.contains("lists this member as started"));
@@ -82,7 +83,7 @@ async fn lose_first_volume(deployment: &mut Deployment) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn emptied_member_that_lists_only_itself_waits_during_the_migration() {
+async fn emptied_member_stops_serving_alone_when_migrating_peers_contact_it() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     lose_first_volume(&mut deployment).await;
     let (first, others) = deployment.hosts.split_first_mut().expect("three");
@@ -99,7 +100,7 @@ async fn emptied_member_that_lists_only_itself_waits_during_the_migration() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn emptied_member_that_lists_only_itself_is_rebuilt_unless_it_has_writes() {
+async fn emptied_member_without_configured_peers_rejoins_unless_it_accepted_new_writes() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "of etcd").await;
     deployment.stop(Signal::KILL).await;

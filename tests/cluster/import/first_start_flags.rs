@@ -1,4 +1,4 @@
-//! Once a member has data, its `--initial-*` flags may be stale or missing.
+//! Tests that a member with data starts even if its `--initial-*` flags are stale or missing.
 
 use std::fs;
 
@@ -29,7 +29,7 @@ fn drop_flags(host: &mut Host) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_restarts_and_rebuilds_a_member_without_initial_cluster() {
+async fn migrated_cluster_restarts_and_rebuilds_a_member_without_the_initial_cluster_flag() {
     let root = tempfile::tempdir().expect("a directory");
     let mut hosts = ["a", "b", "c"].map(|name| Host::new(root.path(), name));
     let list = format!("--initial-cluster={}", entries(&hosts));

@@ -1,5 +1,5 @@
-//! Compatibility with an import that an earlier release made. The test uses a fixture instead of a
-//! running etcd.
+//! Tests of compatibility with an import that an earlier release made. The test uses a fixture
+//! instead of a running etcd.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Migration from etcd: a real etcd cluster is stopped or killed, and raft-node is started with the
-//! same command lines.
+//! Tests of migration from etcd: a real etcd cluster is stopped or killed, and raft-node is started
+//! with the same command lines.
 
 mod capacity;
 mod dry_run;
@@ -233,13 +233,13 @@ async fn kill_under_writers(members: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn killed_cluster_keeps_every_acknowledged_write() {
+async fn migration_of_a_killed_etcd_cluster_keeps_every_acknowledged_write() {
     kill_under_writers(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn killed_single_member_keeps_every_acknowledged_write() {
+async fn migration_of_a_killed_single_etcd_member_keeps_every_acknowledged_write() {
     kill_under_writers(1).await;
 }
 
@@ -266,7 +266,7 @@ async fn migration_waits_for_all_members_and_imports_the_newest_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn grown_cluster_imports_its_member_list_and_rebuilds_lost_directories() {
+async fn migration_keeps_the_members_that_were_added_to_etcd_after_its_bootstrap() {
     let mut deployment = Deployment::of_etcd(1, &["--strict-reconfig-check=false"]).await;
     for name in ["second", "third"] {
         let host = Host::new(deployment.root.path(), name);
@@ -303,7 +303,7 @@ async fn grown_cluster_imports_its_member_list_and_rebuilds_lost_directories() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn interrupted_import_is_repeated_but_finished_import_is_not() {
+async fn restart_repeats_the_etcd_import_only_if_the_import_was_interrupted() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     host.client().surely_put("key", "of etcd").await;
@@ -340,7 +340,7 @@ async fn interrupted_import_is_repeated_but_finished_import_is_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn import_waits_for_running_etcd_and_detects_its_later_restart() {
+async fn migrated_member_refuses_to_start_if_etcd_has_run_again_since_the_import() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let etcd = &mut deployment.hosts[0];
     let mut migrated = etcd.sharing("migrated");

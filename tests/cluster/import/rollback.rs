@@ -1,5 +1,5 @@
-//! Rollback to etcd with `--revert`: when it is refused, and what happens to writes in flight.
-//! `tests/etcd/histories` compares the whole state after a rollback.
+//! Tests of rollback to etcd with `--revert`: when it is refused, and what happens to writes in
+//! flight. `tests/etcd/histories` compares the whole state after a rollback.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ fn assert_nothing_to_revert(host: &Host, cause: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_discards_an_import_that_never_had_a_leader() {
+async fn rollback_to_etcd_discards_the_imported_data_if_no_leader_was_ever_elected() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "value").await;
     deployment.stop(Signal::TERM).await;
@@ -180,7 +180,7 @@ async fn rollback_to_etcd_checks_its_preconditions_before_changing_files() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_uses_the_recorded_wal_dir_or_requires_the_flag() {
+async fn rollback_to_etcd_needs_the_wal_dir_flag_only_if_the_path_was_not_recorded() {
     let logs = tempfile::tempdir().expect("a directory");
     let wal_dir = logs.path().join("wal");
     let flag = format!("--wal-dir={}", wal_dir.display());
@@ -233,7 +233,7 @@ async fn rollback_uses_the_recorded_wal_dir_or_requires_the_flag() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_to_etcd_omits_the_replica_of_a_natively_configured_cluster() {
+async fn rollback_to_etcd_omits_the_replica_of_a_cluster_configured_by_raft_variables() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join_replica(4, &[]).await;
     let mut hosts = [1, 2, 3, 4].map(|id| Host::new(cluster.root(), &format!("node{id}")));
@@ -328,7 +328,7 @@ async fn rollback_to_etcd_keeps_the_last_change_of_users_or_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rollback_of_one_member_leaves_the_cluster_running_and_the_member_can_rejoin() {
+async fn member_rolled_back_to_etcd_alone_can_rejoin_the_still_running_cluster() {
     let mut deployment = Deployment::of_hosts(3, &[]);
     deployment.start_migrated().await;
     deployment.hosts[0].client().surely_put("before", "the revert").await;
@@ -359,8 +359,8 @@ async fn etcd_fails_to_start_on_a_directory_that_has_raft_node_writes() {
     host.start_etcd();
     assert!(!host.exit().await.success());
 
-    // raft-node has left a file that keeps etcd from starting. That file must not keep raft-node
-    // itself from starting after a loss of its data.
+    // Delete raft-node's data. raft-node must still start, despite the file that it left behind to
+    // block etcd.
     fs::remove_dir_all(host.own_dir()).expect("removed");
     deployment.start_migrated().await;
 }

@@ -1,4 +1,4 @@
-//! etcd's stale files after an import, and backups that are restored over them.
+//! Tests of etcd's stale files after an import, and backups that are restored over them.
 
 use std::fs;
 use std::path::Path;
@@ -81,7 +81,7 @@ async fn first_change_after_an_import_makes_the_old_etcd_files_unusable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn etcd_restore_after_the_import_is_refused_until_the_import_is_deleted() {
+async fn migrated_member_refuses_to_start_after_a_backup_is_restored_into_etcds_directory() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     let mut backups = Vec::new();
@@ -110,7 +110,7 @@ async fn etcd_restore_after_the_import_is_refused_until_the_import_is_deleted() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn read_only_directory_is_imported_with_a_warning() {
+async fn read_only_etcd_directory_is_imported_with_a_warning() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     let volume = Mount::tmpfs(host.data_dir.clone(), "16m");
@@ -128,7 +128,7 @@ async fn read_only_directory_is_imported_with_a_warning() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn stale_member_does_not_override_a_restored_majority() {
+async fn migration_refuses_a_stale_member_whose_peers_were_restored_from_a_backup() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     let cluster = entries(&deployment.hosts);
     let (stale, restored) = deployment.hosts.split_first_mut().expect("three");
@@ -150,7 +150,7 @@ async fn stale_member_does_not_override_a_restored_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_needs_readable_etcd_files_until_a_member_add_makes_them_stale() {
+async fn migrated_member_needs_etcds_old_files_intact_until_the_cluster_first_changes() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);

@@ -1,4 +1,4 @@
-//! The examples of `docs/archive.md`.
+//! Tests of the examples of `docs/archive.md`.
 
 use harness::steps::archive::{INTERVAL, archived};
 use harness::tls::Files;

@@ -1,4 +1,4 @@
-//! The examples of `docs/from-etcd.md`.
+//! Tests of the examples of `docs/from-etcd.md`.
 
 use harness::steps::host::Host;
 use harness::tls::Files;

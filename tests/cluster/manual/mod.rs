@@ -1,5 +1,5 @@
-//! Runs the manual's examples in a shell, against clusters with authentication and TLS on both
-//! ports.
+//! Tests the manual's examples by running them in a shell, against clusters with authentication and
+//! TLS on both ports.
 
 mod archive;
 mod from_etcd;

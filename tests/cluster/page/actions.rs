@@ -1,4 +1,4 @@
-//! The console's actions on leadership, members, compaction and backups, with and without
+//! Tests of the console's actions on leadership, members, compaction and backups, with and without
 //! authentication.
 
 use harness::steps::browser::Browser;
@@ -59,7 +59,7 @@ async fn console_actions_work_when_authentication_is_disabled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn root_logs_in_again_and_removes_a_member() {
+async fn console_lets_root_remove_a_member_after_renewing_an_expired_login() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;

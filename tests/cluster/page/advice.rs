@@ -1,4 +1,5 @@
-//! Causes the condition for each advice card, and checks the console and `raft-node doctor`.
+//! Tests the advice that the console and `raft-node doctor` give, by causing each problem in a real
+//! cluster.
 
 use std::fs;
 use std::time::Duration;
@@ -52,7 +53,7 @@ async fn console_finds_the_prefix_that_fills_the_store_and_clears_alarms() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn advice_names_a_member_whose_data_has_diverged() {
+async fn console_advice_names_a_member_whose_data_has_diverged() {
     let (browser, mut cluster) = tokio::join!(Browser::start(), diverged());
     restart_with_hash_checks(&mut cluster);
     cluster.member(2).logged("differs from the majority").await;
@@ -61,7 +62,7 @@ async fn advice_names_a_member_whose_data_has_diverged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn advice_names_a_fenced_member_until_it_is_rebuilt() {
+async fn console_warns_about_a_fenced_member_until_the_member_is_rebuilt() {
     let (browser, mut cluster, _) = start(Options::default()).await;
     cluster.client(3).surely_put("key", "value").await;
     let file = backup(&cluster).await;
@@ -87,7 +88,7 @@ async fn advice_names_a_fenced_member_until_it_is_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn advice_covers_certificate_backups_and_slow_disk_of_another_member() {
+async fn console_reports_certificate_backup_and_disk_problems_of_another_member() {
     let (browser, mut cluster, _) = start(Options::default().long_timeouts()).await;
     let root = cluster.root().to_owned();
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -213,7 +214,7 @@ async fn console_shows_the_restorable_range_and_failures_of_the_archive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn replica_is_shown_with_its_lag() {
+async fn console_shows_a_replica_with_its_lag() {
     let (browser, mut cluster, addr) = start(Options::single()).await;
     cluster.join_replica(2, &[]).await;
     browser.open(&addr, "").await;

@@ -1,4 +1,4 @@
-//! The console's cluster page while members fail.
+//! Tests of the console's cluster page while members fail.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use super::{call, enable_users, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn key_list_fails_over_to_another_member() {
+async fn console_key_list_fails_over_to_another_member() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
@@ -37,7 +37,7 @@ async fn key_list_fails_over_to_another_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn lost_quorum_is_shown_and_keys_stay_readable() {
+async fn console_reports_a_lost_quorum_and_still_shows_the_keys() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
@@ -81,7 +81,7 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn console_shows_a_frozen_member_and_delays_failover_during_an_edit() {
+async fn console_does_not_switch_to_another_member_while_an_edit_is_unsaved() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
@@ -113,7 +113,7 @@ async fn console_shows_a_frozen_member_and_delays_failover_during_an_edit() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn partitioned_member_shows_its_own_view_and_keeps_the_login() {
+async fn console_of_a_partitioned_member_keeps_the_user_logged_in_and_reports_no_quorum() {
     let options = Options::default().linked().env("RAFT_BCRYPT_COST", "4");
     let (browser, mut cluster, addr) =
         start(Options { timing_ms: (100, 1000, 2000), ..options }).await;
@@ -140,7 +140,7 @@ async fn partitioned_member_shows_its_own_view_and_keeps_the_login() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn console_excludes_idle_time_from_the_write_pause_of_a_leadership_transfer() {
+async fn console_does_not_count_idle_time_before_a_leadership_transfer_as_downtime() {
     let (browser, mut cluster, addr) =
         start(Options { timing_ms: (1000, 3000, 4000), ..Options::default() }).await;
     browser.open(&addr, "cluster").await;
@@ -164,7 +164,7 @@ async fn console_excludes_idle_time_from_the_write_pause_of_a_leadership_transfe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn empty_plots_say_how_to_start_a_load() {
+async fn console_explains_how_to_generate_load_when_its_plots_are_empty() {
     let (browser, cluster, addr) = start(Options::single()).await;
     cluster.client(1).surely_put("greeting", "hello").await;
     browser.open(&addr, "cluster").await;
@@ -177,7 +177,7 @@ async fn empty_plots_say_how_to_start_a_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn timeline_shows_no_overlapping_leaders_after_restarts() {
+async fn console_timeline_shows_no_overlapping_leaders_after_restarts() {
     let (browser, _cluster, addr) = start(Options::single()).await;
     browser.open(&addr, "cluster").await;
     // Leadership went from member 1 to member 2 and back, but only member 3 has recorded these

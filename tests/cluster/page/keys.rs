@@ -6,7 +6,7 @@ use super::{base64, call, enable_users, single};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn edit_does_not_overwrite_a_concurrent_change() {
+async fn console_edit_does_not_overwrite_a_concurrent_change() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     browser.open(&addr, "keys").await;
@@ -46,7 +46,7 @@ async fn edit_does_not_overwrite_a_concurrent_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn html_binary_and_large_data_are_shown_as_plain_text() {
+async fn console_shows_html_binary_and_large_data_as_plain_text() {
     const HTML: &str = "<img src=x onerror=alert(1)><b>bold";
     let (browser, _cluster, addr) = single().await;
     let large = format!("large{}end", "x".repeat(1_000_000));
@@ -85,7 +85,7 @@ async fn html_binary_and_large_data_are_shown_as_plain_text() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn key_tree_paginates_large_folders() {
+async fn console_key_tree_paginates_large_folders() {
     let (browser, _cluster, addr) = single().await;
     // Every eleventh folder has more keys than one read returns.
     let keys = (0..70).flat_map(|folder| {
@@ -113,7 +113,7 @@ async fn key_tree_paginates_large_folders() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn reader_of_one_prefix_sees_no_other_keys() {
+async fn console_shows_a_user_only_the_prefix_that_the_user_may_read() {
     let (browser, cluster, addr) = single().await;
     for key in ["/app/colour", "/private/code", "top"] {
         cluster.client(1).surely_put(key, format!("value of {key}")).await;
@@ -162,7 +162,7 @@ async fn reader_of_one_prefix_sees_no_other_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn prefix_is_followed_live_and_exported() {
+async fn console_shows_live_changes_under_a_prefix_and_exports_its_keys() {
     let (browser, cluster, addr) = single().await;
     browser.open(&addr, "keys?prefix=/app/").await;
     browser.press("Live changes").await;

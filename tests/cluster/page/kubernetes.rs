@@ -1,4 +1,4 @@
-//! How the console displays values that `kube-apiserver` wrote.
+//! Tests how the console displays values that `kube-apiserver` wrote.
 
 use serde_json::json;
 
@@ -19,7 +19,7 @@ fn nested(depth: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn objects_are_decoded_and_malformed_ones_stay_hex() {
+async fn console_decodes_kubernetes_objects_and_shows_malformed_objects_as_hex() {
     let (browser, _cluster, addr) = single().await;
     for line in include_str!("../../fixtures/kubernetes-objects.jsonl").lines() {
         call(&addr, "kv/put", serde_json::from_str(line).expect("JSON")).await;

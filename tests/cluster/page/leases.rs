@@ -8,7 +8,7 @@ use super::{base64, call};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn lock_shows_its_holder_and_its_waiter() {
+async fn console_shows_the_holder_and_the_waiter_of_a_lock() {
     // These ids are equal as JavaScript numbers, so they reveal any loss of precision.
     const HOLDER: i64 = i64::MAX;
     const WAITER: i64 = i64::MAX - 1;

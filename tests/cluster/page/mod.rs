@@ -1,4 +1,4 @@
-//! The console in a real browser, which chromedriver controls.
+//! Tests of the console in a real browser, which chromedriver controls.
 
 mod actions;
 mod advice;

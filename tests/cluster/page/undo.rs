@@ -1,4 +1,4 @@
-//! The console's undo, which returns keys to their state at an earlier revision.
+//! Tests of the console's undo, which returns keys to their state at an earlier revision.
 
 use harness::Options;
 use serde_json::json;
@@ -7,7 +7,7 @@ use super::{base64, call, single, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn undo_restores_a_thousand_keys_despite_a_conflict_and_an_interruption() {
+async fn console_undo_restores_a_thousand_keys_despite_a_conflict_and_an_interruption() {
     let (browser, cluster, addr) = start(Options::single().env("RAFT_MAX_TXN_OPS", "50")).await;
     let keys: Vec<_> = (0..1000).map(|number| base64(format!("/app/{number:03}"))).collect();
     for some in keys.chunks(50) {
@@ -59,7 +59,7 @@ async fn undo_restores_a_thousand_keys_despite_a_conflict_and_an_interruption() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn undo_works_by_key_and_by_time_but_not_past_a_compaction() {
+async fn console_undo_works_by_key_and_by_time_but_not_past_a_compaction() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     client.surely_put("key", "old").await;
@@ -112,7 +112,7 @@ async fn undo_works_by_key_and_by_time_but_not_past_a_compaction() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn console_undo_to_a_typed_revision_skips_a_released_lock() {
+async fn console_undo_to_an_entered_revision_does_not_recreate_a_released_lock() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     call(&addr, "lease/grant", json!({"ID": 26, "TTL": 600})).await;
@@ -141,7 +141,7 @@ async fn console_undo_to_a_typed_revision_skips_a_released_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn undo_deletes_a_held_lock_only_if_leased_keys_are_included() {
+async fn console_undo_deletes_a_held_lock_only_if_leased_keys_are_included() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     for value in ["good", "bad"] {
@@ -166,7 +166,7 @@ async fn undo_deletes_a_held_lock_only_if_leased_keys_are_included() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn console_undo_passes_the_test_cases_of_the_undo_command() {
+async fn console_undo_makes_the_same_decision_for_each_key_as_the_cli_undo() {
     const TABLE: &str = include_str!("../../../src/cli/archive/undo/cases.json");
     let (browser, _cluster, addr) = single().await;
     browser.open(&addr, "keys").await;

@@ -1,5 +1,5 @@
-//! Scheduled backups: each member writes its own, raft-node and etcd can restore them, and an
-//! unusable backup directory does not disturb the member.
+//! Tests of scheduled backups: each member writes its own, raft-node and etcd can restore them, and
+//! an unusable backup directory does not disturb the member.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -128,7 +128,7 @@ async fn member_that_restarts_empty_keeps_its_earlier_backups_and_warns() {
 /// large value fills one leaf.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn etcd_restores_and_compacts_backups_of_borderline_sizes() {
+async fn etcd_restores_and_compacts_backups_at_the_sizes_where_a_branch_page_overflows() {
     const BUMP: i64 = 100;
     let (cluster, dir) = prepared(Options::single(), "backups").await;
     let (client, file) = (cluster.client(1), cluster.root().join("kept.db"));
@@ -168,7 +168,7 @@ async fn assert_all_there(cluster: &Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unusable_backup_directory_is_retried_without_harm() {
+async fn member_keeps_serving_and_retries_backups_while_the_backup_directory_is_unusable() {
     let (mut cluster, dir) = prepared(Options::single(), "a-file/backups").await;
     let addr = cluster.member(1).client_addr.clone();
     backed_up(&dir, 1, 1).await;

@@ -1,4 +1,4 @@
-//! A member whose data differs from the others', as after memory corruption.
+//! Tests of a member whose data differs from the others', as after memory corruption.
 
 use harness::{self, Cluster, Options, TIMEOUT, eventually};
 use raft_node::kv::{Command, PutRequest};
@@ -77,7 +77,7 @@ async fn diverged_member_exits_and_majority_continues() {
 /// The hash check must not count the learner: otherwise the two matching members would not be a
 /// majority of the four.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn divergence_is_detected_while_a_learner_is_down() {
+async fn hash_check_detects_diverged_data_while_a_learner_is_down() {
     let mut cluster = diverged().await;
     for id in cluster.ids() {
         cluster.restart(id);

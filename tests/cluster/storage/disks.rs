@@ -1,4 +1,5 @@
-//! Unusable data directories: the node names the file and the reason, and does not serve the data.
+//! Tests that a node with an unusable data directory reports the file and the reason, and does not
+//! serve the data.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -36,7 +37,7 @@ async fn written() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_another_member_or_cluster_is_refused() {
+async fn member_refuses_to_start_on_the_directory_of_another_member_or_cluster() {
     let mut cluster = written().await;
     cluster.stop(1).await;
     for (variable, value) in [("RAFT_CLUSTER_TOKEN", "another"), ("RAFT_NODE_ID", "7")] {
@@ -73,7 +74,7 @@ async fn a_second_process_on_the_same_directory_is_refused() {
 
 /// The member must not skip the damaged bytes, because they hold acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_damaged_in_the_middle_is_refused() {
+async fn member_refuses_to_start_when_its_wal_is_damaged_in_the_middle() {
     let mut cluster = written().await;
     cluster.kill(1);
     let (file, offset) = place_of(&cluster.member(1).data_dir, b"value 10");
@@ -99,7 +100,7 @@ async fn a_log_damaged_in_the_middle_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_newest_segment_is_refused() {
+async fn member_refuses_to_start_when_its_newest_wal_segment_was_deleted() {
     let mut cluster = Cluster::start(Options::single()).await;
     // Write more than the first segment holds, so that the log has two segments.
     cluster.client(1).surely_put("large", vec![7; 1 << 20]).await;
@@ -147,7 +148,7 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn file_system_that_reports_no_size_accepts_writes_and_backups() {
+async fn member_writes_data_and_backups_on_a_file_system_that_reports_no_size() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "0");
     let member = cluster.member(1);
@@ -161,7 +162,7 @@ async fn file_system_that_reports_no_size_accepts_writes_and_backups() {
 
 /// Root ignores permissions, so the test uses a path where nobody can write.
 #[tokio::test]
-async fn a_directory_that_cannot_be_written_is_refused() {
+async fn member_refuses_to_start_with_an_unwritable_data_directory() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let file = cluster.root().join("a-file");
     fs::write(&file, "not a directory").expect("write");
@@ -175,7 +176,7 @@ async fn a_directory_that_cannot_be_written_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn a_read_only_file_system_is_refused() {
+async fn member_refuses_to_start_on_a_read_only_file_system() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "16m,ro");
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
@@ -189,7 +190,7 @@ async fn a_read_only_file_system_is_refused() {
 /// A member with a full disk waits for space; the others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn full_disk_pauses_one_member_and_loses_nothing() {
+async fn full_disk_pauses_only_the_affected_member_and_loses_no_write() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "640m");
     cluster.member(2).set("RAFT_DATA_DIR", &mount.path.display().to_string());

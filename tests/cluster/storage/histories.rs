@@ -1,6 +1,6 @@
-//! Members that start on empty, rolled-back or cloned data directories, or on slow disks. The
-//! simulator tests the rules in every order of events (`tests/sim/starts`); these tests show that
-//! the binary follows them.
+//! Tests of members that start on empty, rolled-back or cloned data directories, or on slow disks.
+//! The simulator tests the rules in every order of events (`tests/sim/starts`); these tests show
+//! that the binary follows them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -86,7 +86,7 @@ async fn emptied_without_the_third(options: Options) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn first_write_waits_until_new_member_has_looked_for_a_cluster() {
+async fn write_sent_just_after_a_new_member_starts_listening_succeeds() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     cluster.member(1).start();
     cluster.member(1).logged("serving").await;
@@ -94,7 +94,7 @@ async fn first_write_waits_until_new_member_has_looked_for_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_initial_member_of_a_grown_cluster_is_rebuilt() {
+async fn initial_member_that_loses_its_data_is_rebuilt_by_members_that_joined_later() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("k", "v").await;
     cluster.join(2, &[1], &[]);
@@ -117,7 +117,7 @@ async fn an_emptied_initial_member_of_a_grown_cluster_is_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_majority_with_new_writes_is_fenced_when_the_old_data_return() {
+async fn emptied_majority_with_new_writes_stops_when_a_member_with_the_old_data_returns() {
     let mut cluster = emptied_without_the_third(Options::default()).await;
     cluster.settled_among(&[1, 2]).await;
     for id in [1, 2] {
@@ -151,7 +151,7 @@ async fn emptied_majority_with_new_writes_is_fenced_when_the_old_data_return() {
 /// Two emptied members form a cluster before the member with the data starts. In Kubernetes, this
 /// happens if that member's pod is the last to appear in DNS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn accidental_cluster_of_emptied_members_stays_blocked_across_restarts() {
+async fn emptied_members_that_met_a_peer_with_data_await_readmission_even_after_a_restart() {
     let mut cluster = emptied_without_the_third(Options::default()).await;
     cluster.settled_among(&[1, 2]).await;
     cluster.restart(3);
@@ -171,7 +171,7 @@ async fn accidental_cluster_of_emptied_members_stays_blocked_across_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn accidental_second_restore_is_fenced_when_a_member_with_newer_data_returns() {
+async fn cluster_restored_again_by_mistake_stops_when_a_member_with_newer_data_returns() {
     let source = Cluster::start(Options::single()).await;
     source.client(1).surely_put("base", "v").await;
     let options = Options::default().env("RAFT_RESTORE", backup(&source).await);
@@ -207,7 +207,7 @@ async fn emptied_majority_forms_no_cluster_when_bootstrap_requires_all_members()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_with_bootstrap_never_can_be_rebuilt_but_forms_no_cluster() {
+async fn empty_members_form_no_cluster_when_raft_bootstrap_is_set_to_never() {
     let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "never")).await;
     for id in cluster.ids() {
         cluster.restart(id);
@@ -237,7 +237,7 @@ async fn restart_without_acknowledged_writes(cluster: &mut Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolled_back_follower_is_reported_and_rebuilt() {
+async fn follower_restarted_on_an_outdated_volume_is_reported_and_rebuilt() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
@@ -250,14 +250,15 @@ async fn a_rolled_back_follower_is_reported_and_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_with_a_rolled_back_disk_serves_after_a_restart_in_a_two_member_cluster() {
+async fn follower_of_a_two_member_cluster_serves_after_restarting_on_an_outdated_disk() {
     let mut cluster =
         Cluster::start(Options { members: 2, ..Options::default().long_timeouts() }).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
     restart_without_acknowledged_writes(&mut cluster, id).await;
     cluster.member(id).logged("lacks entries that it acknowledged").await;
-    // With two members, a commit shows that the follower has caught up.
+    // Commit a write to ensure that the follower has caught up: with two members, every commit
+    // needs the follower.
     cluster.client(lead.id).surely_put("later", "v").await;
     match cluster.client(id).get("later").await {
         Ok(forwarded) => assert_eq!(forwarded.header.expect("a header").member_id, lead.id),
@@ -298,7 +299,7 @@ async fn member_whose_committed_entries_conflict_is_fenced_and_keeps_its_data() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clone_of_a_running_member_is_fenced_and_both_processes_log_it() {
+async fn clone_of_a_running_member_refuses_to_serve_and_both_processes_log_the_conflict() {
     let mut cluster = Cluster::start(Options::default()).await;
     let volume = snapshot(&mut cluster, 2);
     let root = tempfile::tempdir().expect("a directory");
@@ -331,7 +332,7 @@ pub fn slow_syncs(root: &Path) -> (String, PathBuf) {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_is_elected_although_syncs_take_longer_than_elections() {
+async fn leader_is_elected_although_disk_syncs_outlast_the_election_timeout() {
     let root = tempfile::tempdir().expect("a directory");
     let (library, flag) = slow_syncs(root.path());
     let options = Options::default().env("LD_PRELOAD", library);

@@ -1,4 +1,4 @@
-//! `raft-node inspect`, while a member runs and after it has stopped.
+//! Tests of `raft-node inspect`, while a member runs and after it has stopped.
 
 use harness::steps::inspections::{inspect, inspected};
 use harness::{Cluster, Load, Options, eventually};

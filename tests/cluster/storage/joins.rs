@@ -1,5 +1,5 @@
-//! An empty member joins only its own cluster, and reports what it is waiting for. The tests of
-//! `start::decision` and `tests/sim/starts` cover the detailed rules.
+//! Tests that an empty member joins only its own cluster, and reports what it is waiting for. The
+//! tests of `start::decision` and `tests/sim/starts` cover the detailed rules.
 
 use std::fs;
 use std::process::Command;
@@ -18,7 +18,7 @@ async fn cluster_with_token(token: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_with_another_token_gets_no_join_request() {
+async fn node_sends_no_join_request_to_a_cluster_with_a_different_cluster_token() {
     let (mut blue, mut green) =
         tokio::join!(cluster_with_token("blue"), cluster_with_token("green"));
     // Add member 2 to the green cluster, configured with the default cluster token, which is
@@ -96,7 +96,7 @@ async fn origins_agree(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_directory_is_fenced_when_it_returns_after_all_disks_were_replaced() {
+async fn member_with_an_old_disk_refuses_to_serve_after_all_disks_were_replaced() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("early", "v").await;
     origins_agree(&mut cluster).await;

@@ -1,5 +1,5 @@
-//! Members whose data directory is emptied or damaged. Each is rebuilt automatically, under its old
-//! id, with all data and as a voter.
+//! Tests of members whose data directory is emptied or damaged. Each is rebuilt automatically,
+//! under its old id, with all data and as a voter.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -92,7 +92,7 @@ async fn readmitted_without_data() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readmitted_empty_member_is_found_by_current_members() {
+async fn emptied_member_with_an_outdated_peer_list_catches_up_when_peers_contact_it() {
     let mut cluster = readmitted_without_data().await;
     cluster.restart(1);
     cluster.settled().await;
@@ -100,7 +100,7 @@ async fn readmitted_empty_member_is_found_by_current_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readmitted_empty_member_finds_current_members() {
+async fn emptied_member_with_an_outdated_peer_list_catches_up_through_raft_join() {
     let mut cluster = readmitted_without_data().await;
     let present = [4, 5].map(|id| cluster.member(id).peer_addr.clone()).join(",");
     cluster.member(1).set("RAFT_JOIN", &present);
@@ -112,7 +112,7 @@ async fn readmitted_empty_member_finds_current_members() {
 /// A member that was down during a rebuild knows only the peer's old directory id. It must still
 /// accept that peer as its leader in order to catch up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_missed_a_rebuild_accepts_the_rebuilt_peer() {
+async fn member_accepts_a_leader_that_was_rebuilt_while_the_member_was_down() {
     let mut cluster = Cluster::start(Options { members: 5, ..Options::default() }).await;
     let (away, present) = (5, [1, 2, 3, 4]);
     for _ in 0..2 {
@@ -131,7 +131,7 @@ async fn member_that_missed_a_rebuild_accepts_the_rebuilt_peer() {
 
 /// Wherever the damage is, the member either does not need those bytes or is rebuilt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_damaged_at_any_byte_is_rebuilt() {
+async fn member_recovers_from_damage_at_any_byte_of_its_data_directory() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     let mut rebuilt = 0;
@@ -181,7 +181,7 @@ async fn running_member_takes_a_snapshot_to_supersede_a_damaged_segment() {
 /// The member keeps running on its open files after they are deleted. It must report that its next
 /// start depends on the other members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_restart() {
+async fn member_whose_files_are_deleted_while_it_runs_warns_and_is_rebuilt_at_restart() {
     let options = Options::default().env("RAFT_SCRUB_INTERVAL_MS", "500");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
@@ -260,7 +260,7 @@ async fn damaged_member_keeps_its_data_if_peers_restarted_empty() {
 
 /// A second machine is given the id of a healthy member by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reachable_member_is_not_replaced_by_machine_with_its_id() {
+async fn second_machine_with_the_same_id_cannot_replace_a_reachable_member() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];

@@ -1,5 +1,6 @@
-//! Recovery from the loss of a majority: one member continues as a new cluster. Members that return
-//! with their old data cannot disturb it, and can join it once their directories are empty.
+//! Tests of recovery from the loss of a majority: one member continues as a new cluster. Members
+//! that return with their old data cannot disturb it, and can join it once their directories are
+//! empty.
 
 use std::fs;
 use std::time::Duration;
@@ -37,7 +38,7 @@ async fn assert_all_there(cluster: &Cluster, id: u64, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
+async fn cluster_forced_from_a_sole_survivor_keeps_its_writes_and_accepts_new_members() {
     let mut cluster = Cluster::start(Options::default()).await;
     for key in 0..200 {
         cluster.client(1).surely_put(&format!("key {key}"), format!("value {key}")).await;
@@ -129,7 +130,8 @@ async fn old_cluster_does_not_rebuild_a_damaged_member_that_forced_a_new_cluster
     refused_with_its_data(&mut cluster, 1).await;
 }
 
-/// Waits until the damaged member `id` is refused readmission, and still has its data.
+/// Waits until the damaged member `id` is refused readmission. Then asserts that the member still
+/// has its data.
 async fn refused_with_its_data(cluster: &mut Cluster, id: u64) {
     cluster.member(id).logged("its data are of another cluster").await;
     assert!(cluster.member(id).data_dir.join("wal-0000000001").exists(), "nothing is removed");
@@ -191,7 +193,7 @@ async fn force_new_cluster_needs_a_new_confirmation_code_after_a_refusal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forced_new_cluster_is_refused_without_data() {
+async fn member_without_data_refuses_to_force_a_new_cluster() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     for value in ["true", "1@000000c10057e41d"] {
         let member = cluster.member(1);
@@ -208,7 +210,7 @@ async fn forced_new_cluster_is_refused_without_data() {
 /// All members have the same variables, as the pods of a `StatefulSet` do. The emptied members are
 /// a majority and start first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
+async fn emptied_members_keep_their_ids_when_the_survivor_forces_a_new_cluster() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [3, 2, 1] {
@@ -267,7 +269,7 @@ async fn one_of_two() -> Cluster {
 
 /// The old member's remaining data may still be needed, so only the operator removes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_member_rejoins_once_its_directory_is_empty() {
+async fn former_member_joins_a_forced_new_cluster_once_its_directory_is_emptied() {
     let mut cluster = one_of_two().await;
     damage(&mut cluster, 2);
     cluster.restart(2);
@@ -280,7 +282,7 @@ async fn old_member_rejoins_once_its_directory_is_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_member_rejoins_with_join_setting() {
+async fn emptied_former_member_joins_a_forced_new_cluster_through_raft_join() {
     let mut cluster = one_of_two().await;
     let asked = cluster.member(1).peer_addr.clone();
     let member = cluster.member(2);

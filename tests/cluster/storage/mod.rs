@@ -1,4 +1,5 @@
-//! Data directories that are damaged, lost, outdated or of another release; snapshots and backups.
+//! Tests of data directories that are damaged, lost, outdated or of another release; snapshots and
+//! backups.
 
 mod archive;
 mod backups;

@@ -46,7 +46,7 @@ async fn both_clusters_keep_serving_when_one_reuses_an_address_of_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_fenced_by_an_earlier_release_returns_with_its_data() {
+async fn member_serves_its_data_again_once_an_earlier_releases_fence_file_is_deleted() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("k", "v").await;
     cluster.kill(1);
@@ -89,7 +89,7 @@ async fn restored_cluster_keeps_serving_and_a_returning_old_member_is_fenced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forced_copy_of_a_member_is_fenced_when_it_reaches_the_original_cluster() {
+async fn member_clone_that_forced_a_new_cluster_exits_on_reaching_the_original_cluster() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [3, 2, 1] {
@@ -128,7 +128,7 @@ async fn forced_copy_of_a_member_is_fenced_when_it_reaches_the_original_cluster(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_rolled_back_followers_are_rebuilt() {
+async fn two_followers_restarted_on_outdated_volumes_are_rebuilt_from_the_leader() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let followers = cluster.others(lead.id);
@@ -176,7 +176,7 @@ async fn restoring_all_volumes_keeps_the_writes_of_the_newest_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recreated_empty_member_does_not_block_the_formation() {
+async fn cluster_forms_although_a_member_loses_its_directory_during_the_bootstrap() {
     let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "all")).await;
     cluster.member(1).set("RAFT_LOG", "info,raft_node::transport=debug");
     for id in [1, 2] {
@@ -194,7 +194,7 @@ async fn recreated_empty_member_does_not_block_the_formation() {
 /// The volume snapshots of members 1 to 3 were taken before member 4 joined. So the restored
 /// members learn of member 4 only when it contacts them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restoring_all_volumes_keeps_writes_that_only_the_newest_member_has() {
+async fn restoring_all_volumes_keeps_writes_held_only_by_the_member_that_joined_last() {
     let mut cluster = Cluster::start(Options::default()).await;
     write(&cluster, 1, "before").await;
     let mut volumes = Vec::from([1, 2, 3].map(|id| (id, snapshot(&mut cluster, id))));
@@ -216,7 +216,7 @@ async fn restoring_all_volumes_keeps_writes_that_only_the_newest_member_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restoring_the_voters_volumes_keeps_writes_that_only_a_learner_has() {
+async fn voters_restored_from_old_volumes_recover_newer_writes_from_a_learner() {
     let mut cluster = Cluster::start(Options::default()).await;
     let address = format!("127.0.0.1:{}", free_port());
     let client = cluster.client(1).clone();
@@ -245,8 +245,9 @@ async fn restoring_the_voters_volumes_keeps_writes_that_only_a_learner_has() {
     assert!(cluster.client(4).status().await.expect("the status").is_learner);
 }
 
-/// A member of the new cluster, green, dials the existing cluster, blue, by mistake. Both have the
-/// same token and ids, so blue treats the caller as one of its own members with a lost disk.
+/// There are two clusters with the same token and member ids: an existing one (blue) and a new one
+/// (green). A green member dials blue by mistake, so blue treats it as a blue member that has lost
+/// its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
     let mut blue = Cluster::start(Options::default()).await;

@@ -1,6 +1,6 @@
-//! A forced new cluster, a restore and a replacement each take effect only once (ADR 56). These
-//! tests cover the peer port during a start, the `ancestry` file and `doctor`. The rules are tested
-//! in `start::decision` and `tests/sim/starts`.
+//! Tests that a forced new cluster, a restore and a member replacement each take effect only once
+//! (ADR 56). These tests cover the peer port during a start, the `ancestry` file and `doctor`. The
+//! rules are tested in `start::decision` and `tests/sim/starts`.
 
 use harness::steps::console::doctor_says;
 use harness::{Cluster, Options, TIMEOUT, eventually};
@@ -62,7 +62,7 @@ async fn forcing_a_second_new_cluster_from_an_old_volume_copy_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn automatic_revision_bump_exceeds_the_revisions_of_earlier_recoveries() {
+async fn restore_with_automatic_revision_bump_starts_above_all_earlier_revisions() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("saved", "value").await;
     let file = backup(&cluster).await;
@@ -76,8 +76,8 @@ async fn automatic_revision_bump_exceeds_the_revisions_of_earlier_recoveries() {
             }
             empty(&mut cluster, id);
         }
-        // Start member 2 without `RAFT_RESTORE` first. That must not prevent its restore
-        // afterwards.
+        // Start member 2 without `RAFT_RESTORE` first. Member 2 must still restore the backup when
+        // it is restarted with that variable.
         restore(&mut cluster, 1, &file);
         cluster.member(2).unset("RAFT_RESTORE");
         cluster.member(2).clear_log();

@@ -1,4 +1,5 @@
-//! Members that need entries which no other member has in memory any more.
+//! Tests of snapshot transfers to members that need log entries which their peers have already
+//! discarded.
 
 use std::fs;
 use std::path::PathBuf;
@@ -42,7 +43,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
 
 /// The member must discard its old data to load the snapshot: together they exceed its quota.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_discards_its_old_state_first_if_a_snapshot_would_not_fit_beside_it() {
+async fn member_frees_its_store_before_loading_a_snapshot_if_both_would_exceed_the_quota() {
     let options = Options::default().long_timeouts().env("RAFT_QUOTA_BYTES", "16777216");
     let mut cluster = Cluster::start(options.env("RAFT_LOG_CACHE_BYTES", "1048576")).await;
     let lead = cluster.settled().await;

@@ -1,4 +1,4 @@
-//! Members whose log contains a command that their release does not understand.
+//! Tests of members whose log contains a command that their release does not understand.
 //!
 //! No later release exists to produce such a command, so the tests append it to the logs of stopped
 //! members. To imitate a member that understood the command, they give it a snapshot that covers
@@ -230,7 +230,7 @@ async fn member_halted_by_an_unknown_command_stays_in_the_quorum_and_can_resume(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_stay_live_but_halted_when_none_understands_a_logged_command() {
+async fn members_keep_running_but_stop_applying_at_a_command_that_none_understands() {
     let (mut cluster, cluster_id) = killed(Options::default()).await;
     for id in cluster.ids() {
         let directory = Directory::open(&cluster.member(id).data_dir, cluster_id, id);

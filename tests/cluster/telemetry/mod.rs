@@ -1,4 +1,4 @@
-//! The logs, metrics and traces of a cluster.
+//! Tests of the logs, metrics and traces of a cluster.
 
 mod monitoring;
 mod reports;

@@ -1,4 +1,5 @@
-//! The rules and the dashboard in `deploy/`, with a real Prometheus that scrapes real members.
+//! Tests of the rules and the dashboard in `deploy/`, with a real Prometheus that scrapes real
+//! members.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -43,7 +44,7 @@ fn each_alert_has_a_runbook_and_a_firing_test() {
 
 #[test]
 #[ignore = "needs promtool"]
-fn alerts_fire_only_for_their_causes() {
+fn prometheus_alerts_fire_only_when_their_fault_is_present() {
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let mut promtool = Command::new("promtool");
         promtool.args(arguments).current_dir("deploy/prometheus");

@@ -1,5 +1,5 @@
-//! Log lines about elections and refused peers. They give the cause, terms and votes, and are not
-//! repeated.
+//! Tests of log lines about elections and refused peers. They give the cause, terms and votes, and
+//! are not repeated.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use harness::{Cluster, Options, eventually};
 const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused", "silent"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn election_log_names_cause_and_voters() {
+async fn log_line_of_an_election_names_its_cause_and_the_voters() {
     // Use long timeouts, so that even on a busy host the broken connection triggers the election.
     let options = Options::default().long_timeouts().env("RAFT_LOG", "info,raft_node::raft=debug");
     let mut cluster = Cluster::start(options).await;

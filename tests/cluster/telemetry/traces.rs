@@ -1,4 +1,4 @@
-//! Traces of requests, as an OpenTelemetry collector receives them.
+//! Tests of traces of requests, as an OpenTelemetry collector receives them.
 
 use std::collections::BTreeSet;
 

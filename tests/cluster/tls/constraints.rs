@@ -1,4 +1,4 @@
-//! Certificate chains with name constraints and policies, tested against both a member and etcd.
+//! Tests of certificate chains with name constraints and policies, against both a member and etcd.
 
 use std::fs;
 use std::path::Path;
@@ -115,7 +115,7 @@ async fn check_chains(command: fn(&Member) -> Command) {
 
 #[tokio::test]
 #[ignore = "needs openssl"]
-async fn member_enforces_name_constraints_and_policies() {
+async fn member_enforces_x509_name_constraints_and_policies() {
     check_chains(|member| {
         let mut command = member.command();
         command.args(["etcd", "--listen-peer-urls", &format!("http://{}", member.peer_addr)]);
@@ -127,7 +127,7 @@ async fn member_enforces_name_constraints_and_policies() {
 
 #[tokio::test]
 #[ignore = "needs openssl, and an etcd that was built with Go 1.24 or later"]
-async fn etcd_enforces_name_constraints_and_policies() {
+async fn etcd_enforces_x509_name_constraints_and_policies() {
     check_chains(|member| {
         let url = format!("https://{}", member.client_addr);
         let peer_urls = [format!("http://{}", member.peer_addr)];

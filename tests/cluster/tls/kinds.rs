@@ -1,6 +1,6 @@
-//! Certificates, keys and revocation lists from openssl, cfssl and keytool
-//! (`tests/fixtures/pki/make.sh`), tested against both a member and etcd. Both must give the same
-//! verdict, except in the cases marked `OnlyEtcd`.
+//! Tests of certificates, keys and revocation lists from openssl, cfssl and keytool
+//! (`tests/fixtures/pki/make.sh`), against both a member and etcd. Both must give the same verdict,
+//! except in the cases marked `OnlyEtcd`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -167,7 +167,7 @@ async fn handshake(port: &Port, client: &Dialling) -> [Result<(), String>; 2] {
 }
 
 #[tokio::test]
-async fn both_ports_and_dialler_verify_certificates_alike() {
+async fn certificates_are_verified_alike_on_client_peer_and_outgoing_connections() {
     let lists = LISTS.iter().map(|(list, cases)| (Some(*list), *cases));
     // Also test revocation lists in PEM and base64. They are not in `LISTS`, because etcd cannot
     // read them.
@@ -314,13 +314,13 @@ async fn check_client_certificates(start: Start, is_accepted: fn(Verdict) -> boo
 }
 
 #[tokio::test]
-async fn member_accepts_the_expected_client_certificates() {
+async fn member_accepts_or_refuses_each_client_certificate_fixture_as_listed() {
     check_client_certificates(Server::member, |verdict| matches!(verdict, Accepted)).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn etcd_accepts_the_expected_client_certificates() {
+async fn etcd_accepts_or_refuses_each_client_certificate_fixture_as_listed() {
     check_client_certificates(Server::etcd, Verdict::by_etcd).await;
 }
 
@@ -333,7 +333,7 @@ async fn member_accepts_only_supported_tls_server_keys() {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn etcd_accepts_only_the_expected_tls_server_keys() {
+async fn etcd_accepts_or_refuses_each_tls_server_key_fixture_as_listed() {
     // Skip the weak keys that only etcd accepts: the test's client cannot verify their signatures.
     for (cert, key, verdict) in SERVERS.iter().filter(|case| !matches!(case.2, OnlyEtcd(_))) {
         let started = Server::etcd(&tls(cert, key, None)).started().await;
@@ -385,13 +385,13 @@ async fn json_web_tokens_work_with_each_signing_method() {
 }
 
 #[tokio::test]
-async fn member_accepts_only_the_expected_jwt_claims() {
+async fn member_accepts_a_jwt_only_if_its_claims_are_valid() {
     check_claims(Server::member).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn etcd_accepts_only_the_expected_jwt_claims() {
+async fn etcd_accepts_a_jwt_only_if_its_claims_are_valid() {
     check_claims(Server::etcd).await;
 }
 

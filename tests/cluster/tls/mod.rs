@@ -1,4 +1,4 @@
-//! TLS between members and with clients, and connections that are refused.
+//! Tests of TLS between members and with clients, and connections that are refused.
 
 mod constraints;
 mod kinds;
@@ -25,7 +25,7 @@ use tonic::Code;
 const LOG_BYTES: usize = 40 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_fail_over_grow_and_send_snapshots_over_tls() {
+async fn failover_joins_and_snapshot_transfers_work_over_tls() {
     let files = Files::new();
     let options = Options::default().env("RAFT_LOG_CACHE_BYTES", "1MiB");
     let mut cluster = started(files.cluster(options).await).await;
@@ -51,7 +51,7 @@ async fn members_fail_over_grow_and_send_snapshots_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn peer_certificate_is_valid_for_its_own_id_only() {
+async fn peer_certificate_cannot_be_used_to_claim_another_members_id() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::default()).await).await;
     let header = cluster.client(1).status().await.expect("the status").header.expect("a header");
@@ -155,7 +155,7 @@ async fn client_port_serves_curl_and_etcdctl_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probe_connection_serves_health_checks_only() {
+async fn tls_connection_of_a_members_own_health_probe_cannot_read_or_write_keys() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::single()).await).await;
     let (client_addr, peer_addr) = addresses(&mut cluster);
@@ -231,7 +231,7 @@ async fn stalled_tls_handshake_times_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_tls_files_fail_start_with_one_line_each() {
+async fn startup_fails_with_one_error_line_for_each_invalid_tls_file() {
     let files = Files::new();
     let mut cluster = files.cluster(Options::single()).await;
     let member = cluster.member(1);

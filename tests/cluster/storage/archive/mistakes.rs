@@ -1,4 +1,5 @@
-//! Finding one mistake among good writes, and finishing an undo that was interrupted.
+//! Tests of finding one mistaken write in the archive, and of resuming an interrupted `archive
+//! undo`.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
@@ -35,7 +36,7 @@ fn offered_commands(text: &str) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_of_the_largest_change_or_of_deletions_keeps_other_writes() {
+async fn undo_commands_suggested_by_archive_log_leave_unrelated_writes_intact() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -65,7 +66,7 @@ async fn undo_of_the_largest_change_or_of_deletions_keeps_other_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_by_user_keeps_the_changes_of_other_users() {
+async fn archive_undo_filtered_by_user_keeps_the_changes_of_other_users() {
     let (_folder, options) = archiving();
     let (mut cluster, _) = with_users(options).await;
     archived(&mut cluster, 1).await;

@@ -15,7 +15,7 @@ use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_is_restored_to_the_second_before_a_deletion() {
+async fn archive_restores_the_cluster_to_a_time_just_before_a_deletion() {
     let folder = tempfile::tempdir().expect("a folder");
     let [url, key] =
         ["an archive", "key"].map(|name| folder.path().join(name).display().to_string());
@@ -83,7 +83,7 @@ async fn archive_commands_follow_symlinks_and_print_the_archive_path() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_keeps_a_name_that_is_not_utf8() {
+async fn archive_restore_writes_to_a_file_whose_name_is_not_utf8() {
     use std::os::unix::ffi::OsStrExt;
 
     let folder = tempfile::tempdir().expect("a folder");
@@ -98,7 +98,7 @@ async fn backup_keeps_a_name_that_is_not_utf8() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_from_a_directory_needs_a_revision() {
+async fn restore_from_an_archive_directory_is_refused_without_a_target_revision() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.stop(1).await;
@@ -110,7 +110,7 @@ async fn restore_from_a_directory_needs_a_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
+async fn member_starts_with_an_unusable_archive_directory_but_not_with_a_bad_key_file() {
     let mut cluster = Cluster::prepare(Options::single().env(INTERVAL, "200")).await;
     let obstacle = cluster.root().join("obstacle").display().to_string();
     fs::write(&obstacle, "a file").expect("a file");
@@ -128,7 +128,7 @@ async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn url_printed_by_archive_restore_yields_the_same_state_after_later_writes() {
+async fn restore_url_printed_by_the_archive_command_excludes_writes_archived_later() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options.env(INTERVAL, "200")).await;
@@ -149,7 +149,7 @@ async fn url_printed_by_archive_restore_yields_the_same_state_after_later_writes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn archive_encryption_is_turned_off_only_by_an_explicit_none_key() {
+async fn archive_encryption_is_turned_off_only_by_setting_the_key_to_none() {
     let folder = tempfile::tempdir().expect("a folder");
     let [url, key] = ["archive", "key"].map(|name| folder.path().join(name).display().to_string());
     fs::write(&key, "1".repeat(64)).expect("a key");
@@ -176,7 +176,7 @@ async fn archive_encryption_is_turned_off_only_by_an_explicit_none_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn url_without_its_scheme_prevents_a_start() {
+async fn member_refuses_to_start_with_an_archive_url_that_has_no_scheme() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mut start = cluster.member(1).command();
     start.current_dir(cluster.root()).env("RAFT_ARCHIVE_URL", "minio.example.com/bucket");
@@ -187,7 +187,7 @@ async fn url_without_its_scheme_prevents_a_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn start_without_the_archives_mount_writes_nothing_locally() {
+async fn member_writes_no_archive_while_the_archives_file_system_is_unmounted() {
     let mut cluster = Cluster::prepare(Options::single().env(INTERVAL, "200")).await;
     let path = cluster.root().join("mount");
     let mount = Mount::tmpfs(path.clone(), "8m");

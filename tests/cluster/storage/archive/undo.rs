@@ -1,4 +1,4 @@
-//! The commands `archive log` and `archive undo`.
+//! Tests of the commands `archive log` and `archive undo`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
@@ -69,7 +69,7 @@ async fn archive_log_reports_ended_leases_and_hides_values_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
+async fn archive_undo_skips_leased_keys_and_concurrently_changed_keys() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options.env("RAFT_MAX_TXN_OPS", "3")).await;
     archived(&mut cluster, 1).await;
@@ -135,7 +135,7 @@ async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_has_only_the_rights_of_its_user() {
+async fn archive_undo_is_limited_by_the_permissions_of_the_user_who_runs_it() {
     let (_folder, options) = archiving();
     let (mut cluster, _) = with_users(options).await;
     archived(&mut cluster, 1).await;
@@ -196,7 +196,7 @@ async fn undo_uses_tls_and_refuses_the_archive_of_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_detects_a_wrong_cluster_even_if_only_keys_outside_its_prefix_differ() {
+async fn archive_undo_detects_a_wrong_cluster_by_keys_outside_the_undone_prefix() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -227,7 +227,7 @@ async fn undo_detects_a_wrong_cluster_even_if_only_keys_outside_its_prefix_diffe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_without_effect_fails_unless_the_keys_were_already_restored() {
+async fn archive_undo_that_changes_no_key_fails_unless_the_keys_were_already_restored() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -268,7 +268,7 @@ async fn undo_without_effect_fails_unless_the_keys_were_already_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_detects_later_writes_that_are_not_archived_yet() {
+async fn archive_undo_skips_a_key_whose_later_write_is_not_archived_yet() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -292,7 +292,7 @@ async fn undo_detects_later_writes_that_are_not_archived_yet() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_without_until_waits_for_the_latest_changes_to_be_archived() {
+async fn undo_without_an_end_revision_waits_for_the_latest_changes_to_be_archived() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options.env(INTERVAL, "5000")).await;
     archived(&mut cluster, 1).await;
@@ -303,7 +303,7 @@ async fn undo_without_until_waits_for_the_latest_changes_to_be_archived() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_leader_key_is_restored_only_with_include_leased() {
+async fn archive_undo_recreates_a_leased_key_only_with_the_include_leased_flag() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;

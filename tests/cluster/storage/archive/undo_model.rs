@@ -1,4 +1,5 @@
-//! The undo of a random range of revisions, compared with a model while other clients write.
+//! Tests of the undo of a random range of revisions, compared with a model while other clients
+//! write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,7 +79,7 @@ struct Trial {
     since: i64,
     until: i64,
     overwrites: bool,
-    /// The revision at the command's start.
+    /// The store's revision when the undo command started.
     began: i64,
     /// The revisions written by other clients, rather than by the undo command.
     foreign: BTreeSet<i64>,
@@ -117,8 +118,9 @@ impl Trial {
             [] => Err("is not restored"),
             [_] if !is_mistake => Err("is written without a selected change"),
             [at] if value(at) != value(self.since - 1) => Err("has a wrong value"),
-            // The undo may overwrite later writes in two cases: with `--overwrite`, or if the key
-            // was created and deleted while the undo ran, which its transaction cannot detect.
+            // The undo may overwrite later writes in two cases. Either `--overwrite` is set, or
+            // another client created and deleted the key while the undo ran. The undo's transaction
+            // cannot detect the second case.
             [at] if self.overwrites
                 || later(at).all(|change| change > self.began && value(at - 1).is_none()) =>
             {
