@@ -149,7 +149,7 @@ fn other_members_are_collected_from_the_peers_overrides_and_join_variables() {
 }
 
 #[test]
-fn auto_compaction_is_periodic_or_by_revision() {
+fn auto_compaction_retention_is_parsed_as_a_period_or_a_revision_count() {
     let read = |mode: &str, retention: &str| {
         let pairs =
             [("RAFT_AUTO_COMPACTION_MODE", mode), ("RAFT_AUTO_COMPACTION_RETENTION", retention)];

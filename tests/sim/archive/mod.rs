@@ -28,7 +28,7 @@ pub fn trials() -> Vec<Trial> {
         };
     }
     trials![
-        failovers_and_failed_requests_leave_no_gap,
+        archive_has_no_gap_after_failovers_and_failed_bucket_requests,
         every_listed_revision_is_restorable_under_all_faults,
         long_outage_is_reported_as_a_gap,
         restore_fails_at_a_lost_or_damaged_object_and_offers_the_nearest_point,
@@ -84,7 +84,7 @@ async fn write_under_faults(world: &mut World, rounds: u64, log_entries: u64) {
     }
 }
 
-pub fn failovers_and_failed_requests_leave_no_gap() -> Outcome {
+pub fn archive_has_no_gap_after_failovers_and_failed_bucket_requests() -> Outcome {
     simulate(6, async |mut world| {
         world.start_at(0).await;
         world.server.fails_one_in.set(8);

@@ -13,7 +13,10 @@ use crate::{archive, catch_up, hostile, space, versions};
 type Trial = fn() -> Result<(), Failed>;
 
 const TRIALS: &[(Mutant, Trial)] = &[
-    (Mutant::FailedSegmentSkipped, archive::failovers_and_failed_requests_leave_no_gap),
+    (
+        Mutant::FailedSegmentSkipped,
+        archive::archive_has_no_gap_after_failovers_and_failed_bucket_requests,
+    ),
     (
         Mutant::MissingSegmentListed,
         archive::restore_fails_at_a_lost_or_damaged_object_and_offers_the_nearest_point,
@@ -23,21 +26,33 @@ const TRIALS: &[(Mutant, Trial)] = &[
         archive::restore_by_time_is_refused_among_entries_that_were_timestamped_late,
     ),
     (Mutant::RollbackArchivedOver, archive::rolled_back_cluster_begins_another_history),
-    (Mutant::TimerRunsInSync, scenarios::slow_disks_elect_a_stable_leader),
-    (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_stable_leader),
-    (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_stable_leader),
+    (Mutant::TimerRunsInSync, scenarios::members_with_slow_disks_elect_a_stable_leader),
+    (Mutant::ElectionsNotBackedOff, scenarios::members_with_slow_disks_elect_a_stable_leader),
+    (Mutant::SlowTakenForHung, scenarios::members_with_slow_disks_elect_a_stable_leader),
     (Mutant::ConfiguredUnasked, scenarios::a_removed_initial_member_forms_no_second_cluster),
-    (Mutant::DisconnectionUnsurveyed, pace::slow_survey_notices_every_fault),
-    (Mutant::PeerNewsIgnored, pace::slow_survey_notices_every_fault),
+    (
+        Mutant::DisconnectionUnsurveyed,
+        pace::members_detect_faults_even_at_the_long_peer_polling_interval,
+    ),
+    (Mutant::PeerNewsIgnored, pace::members_detect_faults_even_at_the_long_peer_polling_interval),
     (Mutant::FirstRoundSkipped, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
     (Mutant::CallersUnheard, scenarios::an_emptied_initial_member_is_rebuilt),
-    (Mutant::FormationIgnored, scenarios::bootstrap_policy_decides_when_a_cluster_forms),
-    (Mutant::LaterPodsUnheard, pods::emptied_first_pod_waits_for_the_later_ones),
+    (
+        Mutant::FormationIgnored,
+        scenarios::cluster_forms_only_with_as_many_members_as_the_bootstrap_policy_needs,
+    ),
+    (Mutant::LaterPodsUnheard, pods::first_pod_waits_for_the_other_pods_after_losing_its_volume),
     (Mutant::UnknownPodJoins, pods::pods_missing_from_the_settings_do_not_join),
     (Mutant::UnlistedPodLeaves, pods::pod_keeps_its_data_when_a_new_empty_cluster_does_not_list_it),
-    (Mutant::RemovedPodReturns, pods::removed_member_returns_only_in_a_new_pod),
+    (
+        Mutant::RemovedPodReturns,
+        pods::recreated_pod_joins_with_a_new_id_after_its_member_was_removed,
+    ),
     (Mutant::RunningPodRemoved, declared_size::failed_scale_down_removes_no_running_member),
-    (Mutant::StaleSizeCounts, declared_size::stale_size_removes_no_new_member),
+    (
+        Mutant::StaleSizeCounts,
+        declared_size::new_member_is_not_removed_when_dns_reports_an_old_cluster_size,
+    ),
     (
         Mutant::FollowingCampaigns,
         scenarios::initial_member_that_starts_late_joins_the_formed_cluster,
@@ -54,16 +69,28 @@ const TRIALS: &[(Mutant, Trial)] = &[
         Mutant::ContradictionIgnored,
         scenarios::member_is_fenced_when_the_leader_contradicts_its_committed_log,
     ),
-    (Mutant::ProbeIgnored, scenarios::two_histories_of_one_term_are_distinguished),
+    (Mutant::ProbeIgnored, scenarios::member_is_fenced_when_its_log_diverged_within_the_same_term),
     (Mutant::RollbackUnnoticed, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
-    (Mutant::CloneUnnoticed, scenarios::a_clone_that_reaches_the_original_stops),
-    (Mutant::RivalIgnored, scenarios::a_clone_that_reaches_only_a_peer_stops),
+    (Mutant::CloneUnnoticed, scenarios::cloned_member_is_fenced_when_it_contacts_the_original),
+    (
+        Mutant::RivalIgnored,
+        scenarios::cloned_member_is_fenced_even_when_it_cannot_reach_the_original,
+    ),
     (Mutant::CloneRebuilt, scenarios::an_outdated_clone_does_not_replace_the_original),
     (Mutant::EmptyStoreServed, scenarios::an_emptied_initial_member_is_rebuilt),
-    (Mutant::JoinTokenIgnored, outsiders::emptied_replacement_returns_to_its_own_cluster),
-    (Mutant::OwnClusterNotPreferred, outsiders::emptied_replacement_returns_to_its_own_cluster),
+    (
+        Mutant::JoinTokenIgnored,
+        outsiders::replacement_member_rejoins_the_right_cluster_after_losing_its_disk,
+    ),
+    (
+        Mutant::OwnClusterNotPreferred,
+        outsiders::replacement_member_rejoins_the_right_cluster_after_losing_its_disk,
+    ),
     (Mutant::UnlistedCompared, outsiders::staging_copy_that_contacts_production_fences_nobody),
-    (Mutant::EmptyInitialMemberClaimed, outsiders::new_cluster_forms_at_a_freed_address),
+    (
+        Mutant::EmptyInitialMemberClaimed,
+        outsiders::new_cluster_can_reuse_the_address_of_another_clusters_former_member,
+    ),
     (Mutant::JoinerClaimed, outsiders::other_cluster_reusing_a_dead_members_address_fences_nobody),
     (
         Mutant::ConflictIgnored,
@@ -88,8 +115,14 @@ const TRIALS: &[(Mutant, Trial)] = &[
         Mutant::RemovedCopyObeyed,
         outsiders::cluster_forced_from_a_clone_of_a_removed_member_fences_itself,
     ),
-    (Mutant::EmptyReporterCounts, outsiders::recreated_empty_member_does_not_block_the_formation),
-    (Mutant::RecreatedRefused, outsiders::recreated_empty_member_does_not_block_the_formation),
+    (
+        Mutant::EmptyReporterCounts,
+        outsiders::cluster_forms_even_if_a_waiting_member_is_wiped_and_restarted,
+    ),
+    (
+        Mutant::RecreatedRefused,
+        outsiders::cluster_forms_even_if_a_waiting_member_is_wiped_and_restarted,
+    ),
     (Mutant::NewestLogIgnored, outsiders::member_with_the_newest_volume_snapshot_is_elected),
     (Mutant::AssemblySkipped, outsiders::member_with_the_newest_volume_snapshot_is_elected),
     (
@@ -113,7 +146,10 @@ const TRIALS: &[(Mutant, Trial)] = &[
         Mutant::RolledBackVotes,
         outsiders::rolled_back_member_rejects_candidates_that_lack_its_lost_entries,
     ),
-    (Mutant::StrandedWaits, outsiders::interrupted_rebuild_resumes_with_unknown_peers),
+    (
+        Mutant::StrandedWaits,
+        outsiders::interrupted_rebuild_resumes_when_the_settings_list_no_current_peer,
+    ),
     (Mutant::RevertedCopyDisplaces, operator::first_failure),
     (Mutant::SuccessorUnheard, operator::first_failure),
     (Mutant::RevisionsReused, operator::first_failure),

@@ -137,7 +137,7 @@ pub fn number_of_voters_converges_to_the_statefulset_size() -> Result<(), Failed
     })
 }
 
-pub fn stale_size_removes_no_new_member() -> Result<(), Failed> {
+pub fn new_member_is_not_removed_when_dns_reports_an_old_cluster_size() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = Set::with_declaration(seed, 3)?;
         set.run_ms(45_000)?;

@@ -83,7 +83,7 @@ pub(super) fn empty_a_replacement(
     Ok(new)
 }
 
-pub fn emptied_replacement_returns_to_its_own_cluster() -> Result<(), Failed> {
+pub fn replacement_member_rejoins_the_right_cluster_after_losing_its_disk() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
         let new = empty_a_replacement(&mut world, [&mut blue, &mut green], 0)?;
@@ -98,7 +98,7 @@ pub fn emptied_replacement_returns_to_its_own_cluster() -> Result<(), Failed> {
 
 /// A new cluster reuses the id and address of a dead or removed member of an old cluster. The new
 /// member at that address starts before its peers.
-pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
+pub fn new_cluster_can_reuse_the_address_of_another_clusters_former_member() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut blue) = (World::formed(seed, 3)?, vec![0, 1]);
         if seed % 2 == 0 {
@@ -409,7 +409,7 @@ pub fn member_with_the_newest_volume_snapshot_is_elected() -> Result<(), Failed>
     })
 }
 
-pub fn recreated_empty_member_does_not_block_the_formation() -> Result<(), Failed> {
+pub fn cluster_forms_even_if_a_waiting_member_is_wiped_and_restarted() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::new(seed, 3);
         world.formation = Formation::All;
@@ -424,7 +424,7 @@ pub fn recreated_empty_member_does_not_block_the_formation() -> Result<(), Faile
 
 /// An initial member restarts during its rebuild. Its settings list none of its current peers: only
 /// itself and a removed member.
-pub fn interrupted_rebuild_resumes_with_unknown_peers() -> Result<(), Failed> {
+pub fn interrupted_rebuild_resumes_when_the_settings_list_no_current_peer() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::formed(seed, 2)?, vec![0, 1]);
         world.grow(&mut members)?;

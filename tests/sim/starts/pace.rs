@@ -91,7 +91,7 @@ pub fn members_of_a_stable_cluster_poll_each_peer_twice_in_ten_seconds() -> Resu
 /// Injects a partition, a rollback, a lost disk and a clone, each while members poll each other at
 /// the long survey interval. The partition separates the two followers, so the leader learns of it
 /// only from their survey requests.
-pub fn slow_survey_notices_every_fault() -> Result<(), Failed> {
+pub fn members_detect_faults_even_at_the_long_peer_polling_interval() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, members) = (World::formed(seed, 3)?, [0, 1, 2]);
         world.calm_down()?;

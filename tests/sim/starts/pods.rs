@@ -195,7 +195,7 @@ fn grown(seed: u64) -> Result<Set, Failed> {
     Ok(set)
 }
 
-pub fn emptied_first_pod_waits_for_the_later_ones() -> Result<(), Failed> {
+pub fn first_pod_waits_for_the_other_pods_after_losing_its_volume() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
         set.delete_all();
@@ -252,7 +252,7 @@ pub fn pods_missing_from_the_settings_do_not_join() -> Result<(), Failed> {
     })
 }
 
-pub fn removed_member_returns_only_in_a_new_pod() -> Result<(), Failed> {
+pub fn recreated_pod_joins_with_a_new_id_after_its_member_was_removed() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
         let before = set.world.hosts[2].id;

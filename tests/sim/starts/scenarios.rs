@@ -102,7 +102,8 @@ pub fn initial_member_that_starts_late_joins_the_formed_cluster() -> Result<(), 
     })
 }
 
-pub fn bootstrap_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
+pub fn cluster_forms_only_with_as_many_members_as_the_bootstrap_policy_needs() -> Result<(), Failed>
+{
     with_seeds(SEEDS, |seed| {
         for (formation, of_two, of_three) in
             [(Formation::Majority, 2, 3), (Formation::All, 0, 3), (Formation::Never, 0, 0)]
@@ -237,7 +238,7 @@ pub fn member_is_fenced_when_the_leader_contradicts_its_committed_log() -> Resul
     })
 }
 
-pub fn two_histories_of_one_term_are_distinguished() -> Result<(), Failed> {
+pub fn member_is_fenced_when_its_log_diverged_within_the_same_term() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let keeper = split_by_rollback(&mut world, true)?;
@@ -248,7 +249,7 @@ pub fn two_histories_of_one_term_are_distinguished() -> Result<(), Failed> {
     })
 }
 
-pub fn a_clone_that_reaches_the_original_stops() -> Result<(), Failed> {
+pub fn cloned_member_is_fenced_when_it_contacts_the_original() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 1)?;
         let clone = world.clone_host(0);
@@ -258,7 +259,7 @@ pub fn a_clone_that_reaches_the_original_stops() -> Result<(), Failed> {
     })
 }
 
-pub fn a_clone_that_reaches_only_a_peer_stops() -> Result<(), Failed> {
+pub fn cloned_member_is_fenced_even_when_it_cannot_reach_the_original() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let [leader, original, _] = roles(&world)?;
@@ -301,7 +302,7 @@ fn terms_with_syncs(seed: u64, sync_ticks: [u64; 2]) -> Result<u64, Failed> {
     Ok(term(&world) - before)
 }
 
-pub fn slow_disks_elect_a_stable_leader() -> Result<(), Failed> {
+pub fn members_with_slow_disks_elect_a_stable_leader() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         for (syncs, terms_max) in [([40, 40], 2), ([200, 200], 2), ([0, 200], 8), ([200, 0], 8)] {
             let terms = terms_with_syncs(seed, syncs)?;
