@@ -1,7 +1,7 @@
 # The order of the stages, for `.ci/run`: a stage starts when its prerequisites have ended.
 #
 # Compilers run beside each other, or at low priority beside tests that mostly wait. The suite
-# `serial`, the lab, the networks and the floods run alone.
+# `serial`, the lab's fixtures, the networks and the floods run alone.
 
 STAGES := $(notdir $(wildcard .ci/stages/*))
 .PHONY: landing release $(STAGES)
@@ -10,7 +10,8 @@ release: landing $(STAGES)
 
 # A failure of one of these ends the run. After any other failure the run goes on, to show them all.
 GATE := format quick tools
-LOW_PRIORITY := sweeps clippy deployments scripts mutants small-sweeps rustdoc fuzz public-api
+LOW_PRIORITY := sweeps clippy deployments scripts mutants small-sweeps rustdoc fuzz public-api \
+	rust-clients instructions
 
 $(STAGES):
 	@$(if $(filter $@,$(LOW_PRIORITY)),nice -n 19) .ci/run --stage $@ \
@@ -33,18 +34,24 @@ fixtures: serial
 
 # ---- release
 
-instructions rust-clients: fixtures
-hosts: rust-clients
-engines: hosts
-network: instructions engines
+network: fixtures
 floods: network
+
+# The stages that mostly wait run one after the other, because they share docker and some ports.
 game-day: floods
 failover: game-day
-clients: failover
-chart mutants rustdoc: clients
+engines: failover
+hosts: engines
+clients: hosts rust-clients
+chart: clients
 migration: chart
-histories: migration
-older-releases: histories
-small-sweeps: mutants
+
+# The stages that mostly compute run beside them, in two chains.
+rust-clients instructions: floods
+rustdoc: rust-clients
 fuzz: rustdoc
 public-api: fuzz
+mutants: instructions
+histories: mutants clients
+older-releases: histories
+small-sweeps: older-releases
