@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_automatic_compaction_is_retried_until_it_succeeds() {
+    fn failed_automatic_compaction_stays_due() {
         let mut schedule = Schedule::new(Retention::Period(Duration::from_hours(1)));
         let mut now = Duration::ZERO;
         let mut first_due = None;

@@ -83,8 +83,8 @@ impl Server {
         self.administer(caller, AuthRequest::UserChangePassword { name, password_hash }).await
     }
 
-    /// Returns the bcrypt hash of a password. Hashing is expensive, so only an administrator may
-    /// trigger it.
+    /// Returns the bcrypt hash of a password. Hashing is expensive, so `caller` must be an
+    /// administrator unless the password is already hashed.
     async fn hashed(&self, caller: &Caller, password: Password) -> Result<Bytes, Error> {
         match password {
             Password::Plain(password) => {

@@ -30,7 +30,7 @@ const PAUSE_EVENT_BYTES: usize = 512;
 pub(super) struct Pace {
     /// The store's revision at the watch's last history read. 0 before the first read.
     revision: i64,
-    /// The watch stays throttled for this many more history reads. A client write restarts the
+    /// Throttling ends after at most this many more history reads. A client write restarts the
     /// countdown.
     busy_steps: u8,
     /// The throttling level. Each level halves the size of the watch's next history read.

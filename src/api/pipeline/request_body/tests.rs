@@ -252,7 +252,7 @@ mod assembly {
     }
 
     #[test]
-    fn buffer_for_a_fragmented_request_message_is_no_larger_than_the_message() {
+    fn buffer_for_a_fragmented_request_message_stays_close_to_the_message_size() {
         let whole = plain(&vec![7; 100_000]);
         for first in [1, 1000] {
             let mut assembly =

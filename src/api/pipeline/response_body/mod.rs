@@ -158,7 +158,8 @@ impl Outgoing {
         (chunk, state.is_cancelled)
     }
 
-    /// Frees the response's data on another thread, because freeing millions of keys is slow.
+    /// Frees the response's parts on another thread if several are left, because freeing millions
+    /// of keys is slow.
     fn free(&self, state: &mut State) {
         let left = (std::mem::take(&mut state.parts), state.reservation.take());
         if left.0.len() > 1 {

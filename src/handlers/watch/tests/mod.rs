@@ -219,7 +219,7 @@ async fn watch_ids_and_ranges_are_validated_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn slow_watch_client_receives_every_event_with_bounded_server_memory() {
+async fn slow_watch_client_receives_every_event_without_blocking_other_streams() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("a", "", 0));
