@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn member_shuts_down_even_if_its_event_loop_hangs() {
+    fn leadership_transfer_at_shutdown_gives_up_if_the_event_loop_hangs() {
         let (handle, _ends) = Handle::for_tests(Arc::default(), vec![]);
         while handle.requests().try_send(Event::Stop).is_ok() {}
         let (report_end, ended) = channel();

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_skips_an_archived_history_with_neither_changes_nor_a_base_snapshot() {
+    fn restore_skips_an_archived_history_only_if_it_has_no_changes_and_no_base_snapshot() {
         let stub = |number| history(number, 1, false, 5);
         let damaged = history(1, 1, false, 9);
         // `expected` is the creator of the selected history. The complete history has creator 2.

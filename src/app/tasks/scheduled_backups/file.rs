@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_retention_deletes_only_the_oldest_backups_of_its_own_member() {
+    fn backup_retention_deletes_old_and_future_dated_backups_but_no_foreign_files() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("made/here");
         let names = Names::new("a", 1);
