@@ -157,7 +157,7 @@ mod tests {
     use crate::archive::Target::{Revision, Time};
 
     #[test]
-    fn selecting_changes_fails_when_since_and_until_lie_outside_the_archived_range() {
+    fn selecting_changes_fails_when_the_whole_window_lies_outside_the_archived_range() {
         let known = |first, last| Range {
             from: Moment { revision: first, time_ms: 1000 },
             to: Moment { revision: last, time_ms: 2000 },

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn lab_and_game_day_accept_the_fault_names_of_the_failover_drill() {
+    fn lab_and_game_day_accept_the_failover_drills_names_for_the_faults_they_share() {
         let shared = control::Fault::value_variants().iter();
         for fault in shared.filter(|fault| **fault != control::Fault::SlowDisk) {
             for name in fault.to_possible_value().unwrap().get_name_and_aliases() {

@@ -139,9 +139,9 @@ impl<'s> Strike<'s> {
         self.survivors = all.into_iter().filter(goes_on).map(|process| process.program).collect();
     }
 
-    /// Waits until the fault has had its intended effect. For a standby instance, that is the
-    /// expiry of its leases. For the leading instance, it is that a successor leads. The wait for a
-    /// successor times out `limit` after the leases expire.
+    /// Waits until the fault has had its intended effect. Usually that is the expiry of the
+    /// instance's leases. For the leader of several instances, it is that a successor leads. That
+    /// wait times out `limit` after the leases have expired and earlier backoffs have ended.
     pub async fn reach_goal(&self, limit: Ms) {
         let (stage, began) = (self.stage, self.stage.now());
         let unseen_lease = if self.awaits_successor { probes::UNSEEN_LEASE } else { AFTER_GOAL };

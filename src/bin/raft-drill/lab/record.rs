@@ -80,7 +80,7 @@ pub struct Record {
     /// Why the record is incomplete, if it is. The run is then inconclusive.
     pub blind_spot: Option<&'static str>,
     pub bytes: usize,
-    /// The time at which the run ended, normally or early. It is 0 while the run is in progress.
+    /// When the faults were over or the run was cut short, before any `--verify`. 0 until then.
     pub end: Ms,
 }
 

@@ -54,7 +54,7 @@ impl Tally {
                 (self.watches_resumed, "no watch on changing keys was resumed")
             }
             Rule::WatchStranded => {
-                (self.watches_cut_off, "no watch was open on a member during a long partition")
+                (self.watches_cut_off, "no watch was open on a member that was cut off for long")
             }
             Rule::LeaseLost | Rule::KeepAliveStopped => {
                 (self.leases_kept, "no lease was kept alive")

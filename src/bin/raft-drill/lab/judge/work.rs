@@ -281,7 +281,7 @@ impl<'r> Case<'r> {
             Kind::Lock => "The lock changed hands",
         };
         let what = format!(
-            "{what} every {} until the fault. This activity then stopped for {length}, although \
+            "{what} every {} until the fault. This activity then stopped for {length} while \
              the cluster was available.",
             seconds(*pause)
         );
