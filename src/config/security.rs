@@ -202,7 +202,7 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
         .map(|name| reader.raw(name).map(PathBuf::from));
     let is_self_signed = reader.get(names.self_signed, value::switch) == Some(true);
     if is_self_signed && (cert_file.is_some() || key_file.is_some()) {
-        reader.fault(names.self_signed, format!("no value while {} or its key is set", names.cert));
+        reader.fault(names.self_signed, format!("`false` while {} or its key is set", names.cert));
     }
     let self_signed = is_self_signed.then(|| (NO_FILE.into(), NO_FILE.into()));
     let Some((cert_file, key_file)) = self_signed.or(cert_file.zip(key_file)) else {

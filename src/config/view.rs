@@ -45,7 +45,7 @@ pub struct Config {
     /// Where the other members reach this one (`RAFT_PEER_ADVERTISE`).
     pub peer_advertise: HostPort,
     /// The main listen address of the client port (`RAFT_CLIENT_LISTEN`). If both plain and TLS
-    /// addresses are listed, this is a TLS address.
+    /// addresses are listed for TCP, this is a TLS address.
     pub client_listen: SocketAddr,
     /// The other addresses in `RAFT_CLIENT_LISTEN`.
     pub more_client_listen: Vec<Endpoint<SocketAddr>>,

@@ -215,7 +215,7 @@ fn only_a_damaged_emptied_or_rolled_back_directory_is_rebuilt() {
 }
 
 #[test]
-fn join_request_goes_to_a_peer_whose_cluster_token_and_member_list_match() {
+fn joining_node_chooses_which_peer_to_ask_by_cluster_token_and_member_list() {
     let named = config(&format!("{JOINER} CLUSTER_TOKEN=blue"));
     let unnamed = config(JOINER);
     let own = Token::of(&named, &Identity::configured(&named)).unwrap();
@@ -302,7 +302,7 @@ fn automatic_node_id_prefers_the_stored_id_then_the_assigned_id_then_the_name_ha
 }
 
 #[test]
-fn node_refuses_to_join_while_the_initial_members_are_allowed_to_bootstrap_again() {
+fn empty_node_refuses_to_join_while_a_shared_bootstrap_policy_allows_a_new_cluster() {
     let cluster_id = config(JOINER).cluster_id_of(&[]);
     let tries_to_join = waits(not_joined(&["a:1: down", "b:1: down"]));
     for (variables, has_data, expected) in [
