@@ -131,9 +131,9 @@ pub fn restore_selects_the_successor_of_a_stopped_cluster_by_default() -> Outcom
     })
 }
 
-/// The leader's clock is wrong only briefly: for example, it is 12 s off for less than 12 s. Errors
-/// that last longer are not tested. A restore cannot detect them, because the timestamps around
-/// some target times would look normal.
+/// The leader's clock is wrong for less time than the size of its error: for example, it is 12 s
+/// off for less than 12 s. Errors that last longer are not tested. A restore cannot detect them,
+/// because the timestamps around some target times would look normal.
 pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
     simulate(24, async |mut world| {
         world.settings.interval = Duration::from_millis(world.rng.pick(&[300, 1000, 5000]));
