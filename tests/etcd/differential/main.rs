@@ -52,7 +52,7 @@ impl Pair {
         (etcd_answer, difference)
     }
 
-    /// Sends a request to etcd and to raft-node, and fails the test if their responses differ.
+    /// Sends a request to etcd and to raft-node, and fails the test on an unexpected difference.
     async fn send(&mut self, path: &str, body: &str) -> Answer {
         let (etcd_answer, difference) = self.ask(path, body).await;
         if let Some(difference) = difference {

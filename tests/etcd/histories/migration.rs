@@ -154,8 +154,8 @@ async fn etcds_state(cluster: &mut Cluster, importer: usize, plan: &Plan) -> Fal
     let members = cluster.with_data();
     for at in members {
         cluster.hosts[at].data_dir = copy_of(&cluster.hosts[at]);
-        // Give the other members a long election timeout, so that `importer` becomes the leader.
-        // The leader's log decides which unacknowledged writes survive. This hides no bug: if
+        // Give the other members a long election timeout, so that `importer` campaigns first.
+        // The leader's log decides which unacknowledged writes survive. Even so, if
         // `importer` lacks a committed entry, it loses the election and the comparison fails.
         let long_timeout = ["--election-timeout=12000", "--initial-election-tick-advance=false"];
         let timing = if plan.ending.is_open() && at != importer { &long_timeout[..] } else { &[] };
