@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn bbolt_padding_stays_below_ten_percent_for_any_value_size() {
+    fn bbolt_padding_stays_below_ten_percent_for_various_value_sizes() {
         for value_bytes in [700, 1400, 2048, 3000, 4096, 9000, 70_000] {
             let (file, rows) = (check(&[(17, value_bytes); 300]), 300 * (33 + value_bytes));
             assert!(file < rows + rows / 10, "{file} bytes for values of {value_bytes}");

@@ -65,7 +65,7 @@ impl Offer {
 }
 
 /// Whether a majority of the `voters` lacks the entry at position `committed`, which one etcd
-/// member has recorded as committed. Raft never loses a committed entry, so this means that those
+/// member has recorded as committed. Raft never loses a committed entry. This means that those
 /// voters were restored or rolled back, so their logs are not comparable with that member's log.
 pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offer]) -> bool {
     let lacks = |voter: &&Member| {

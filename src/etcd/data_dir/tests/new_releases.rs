@@ -92,7 +92,7 @@ fn imported_backups_match_the_data_that_etcd_served() {
 }
 
 #[test]
-fn import_skips_a_nested_put_that_etcd_refused() {
+fn import_fails_on_a_nested_put_logged_under_the_nospace_alarm() {
     let fixture = Fixture::of("3.6/refused-nested-put/m1");
     let error = fixture.load(History::Kept).expect_err("the outcome depends on the release");
     assert!(error.to_string().contains("nested put under the alarm NOSPACE"), "{error}");
