@@ -23,7 +23,7 @@ async fn with_two_emptied() -> Deployment {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn only_member_with_etcd_data_can_migrate_alone_by_forcing_a_new_cluster() {
+async fn sole_member_with_etcd_data_can_migrate_alone_by_forcing_a_new_cluster() {
     let mut deployment = with_two_emptied().await;
     let (survivor, emptied) = deployment.hosts.split_first_mut().expect("three");
     assert!(emptied[0].refusal().await.contains("lists this member as started"));

@@ -150,7 +150,7 @@ async fn migration_refuses_a_stale_member_whose_peers_were_restored_from_a_backu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn migrated_member_needs_etcds_old_files_intact_until_the_cluster_first_changes() {
+async fn migrated_member_needs_etcds_files_intact_until_a_member_add_makes_them_stale() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);

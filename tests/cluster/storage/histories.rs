@@ -250,7 +250,7 @@ async fn follower_restarted_on_an_outdated_volume_is_reported_and_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_of_a_two_member_cluster_serves_after_restarting_on_an_outdated_disk() {
+async fn follower_on_an_outdated_disk_serves_after_a_second_restart_in_a_cluster_of_two() {
     let mut cluster =
         Cluster::start(Options { members: 2, ..Options::default().long_timeouts() }).await;
     let lead = cluster.settled().await;
