@@ -28,7 +28,8 @@ const GATHERED_MIN: usize = 1 << 20;
 /// that the time stays linear in the number of keys.
 const PASSES_MAX: usize = 8;
 
-/// The maximum bytes that one step of the scan passes to the caller, whatever the number of keys.
+/// One step of the scan ends once it has passed at least this many bytes to the caller, whatever
+/// the number of keys.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// Reads the existing keys of one revision in steps, ordered by their last change.
