@@ -334,8 +334,8 @@ impl<T: Replies> Engine<T> {
     }
 
     fn leaderless_too_long(&self) -> bool {
-        // If the election timeout has grown beyond its configured value, wait that much longer for
-        // a leader.
+        // If the election timeout has grown beyond its configured value, extend the wait for a
+        // leader by twice that growth.
         let longer =
             u64::from(self.raft.election_ticks_max() - self.config.raft.election_ticks_max);
         self.now - self.leaderless_since >= u64::from(self.config.queue_ticks) + 2 * longer

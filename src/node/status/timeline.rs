@@ -15,7 +15,7 @@ use super::TimelineEvent;
 /// Maximum number of events kept.
 const EVENTS_MAX: usize = 64;
 
-/// The latest leader changes, oldest first. Clones of a `Timeline` share one list.
+/// The latest events, such as leader changes, oldest first. Clones of a `Timeline` share one list.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline(Arc<Shared>);
 

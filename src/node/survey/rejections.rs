@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn member_with_data_keeps_running_when_only_a_minority_rejects_it() {
+    fn member_with_data_keeps_running_while_a_quorum_accepts_it() {
         type Row<'a> = ([&'a [u64]; 2], &'a [u64], bool);
         let table: [Row<'_>; 8] = [
             ([&[1, 2, 3], &[]], &[3], false),

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn applier_blocks_when_writes_outpace_a_high_priority_snapshot() {
+    fn applier_blocks_when_writes_outpace_an_urgent_snapshot() {
         let demand = Demand::default();
         demand.wait_for_lead(u64::MAX);
         let urgency = Urgency::new(&demand);
