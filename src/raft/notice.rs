@@ -123,7 +123,7 @@ impl Cause {
         match self {
             Self::ElectionTimeout => "election timeout",
             Self::ConnectionLost => "connection to the leader lost",
-            Self::NotElected => "previous campaign failed",
+            Self::NotElected => "earlier attempt not won",
             Self::Requested => "requested",
         }
     }
