@@ -221,8 +221,8 @@ impl Report {
         lines.push(format!("keys in the v2 store: {v2_keys}"));
         if *v2_keys > 0 {
             self.concerns.push(format!(
-                "the keys in the v2 store would be lost, about {v2_keys}: there is no v2 API. Move \
-                 their clients to v3 first"
+                "about {v2_keys} keys in the v2 store would be lost, because raft-node has no v2 \
+                 API. Move their clients to v3 first"
             ));
         }
         lines

@@ -148,7 +148,10 @@ fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
     // Refuse arguments after `--help` or `--version`. clap would print the help and ignore them.
     if arguments.len() > 1 && ["--version", "-V", "--help", "-h"].iter().any(|w| arguments[0] == *w)
     {
-        return Err(wrong("--version and --help stand alone; a command's --help follows its name"));
+        return Err(wrong(
+            "--version and --help take no further arguments; for help on a command, run \
+             `raft-node COMMAND --help`",
+        ));
     }
     let words = [PROGRAM.into()].into_iter().chain(arguments.iter().cloned());
     match CommandLine::try_parse_from::<_, OsString>(words)? {
@@ -230,7 +233,7 @@ mod tests {
             ("archive", "restore"),
             ("health ready leader", "'leader'"),
             ("health leader --cluster", "'--cluster'"),
-            ("--version --help", "stand alone"),
+            ("--version --help", "take no further arguments"),
             ("--", "takes no arguments"),
             ("get key", "`etcdctl get"),
             ("-v", "`raft-node --version`"),

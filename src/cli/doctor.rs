@@ -136,7 +136,7 @@ async fn ask(
     let response = dialer.get(address, "/advice", TIMEOUT).await;
     let body = response.map_err(|error| ConnectionFailure::new(&error))?.into_body();
     if body.starts_with(b"This port speaks TLS") {
-        return Err("it refuses plain text".to_owned().into());
+        return Err("the port requires TLS and refuses plain text".to_owned().into());
     }
     Ok(serde_json::from_slice(&body).map_err(|_| {
         let start = body[..body.len().min(100)].trim_ascii_end().escape_ascii();

@@ -135,7 +135,7 @@ impl LocalMember {
                     .to_owned())
             }
             1 => Ok(members.remove(0)),
-            count => Err(format!("{count} members run here: choose one by its RAFT_NODE_ID")),
+            count => Err(format!("{count} members run here: set RAFT_NODE_ID to choose one")),
         }
     }
 

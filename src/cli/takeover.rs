@@ -73,7 +73,7 @@ fn member_faults(
     }
     faults.extend(unlisted.into_iter().map(|ordinal| {
         format!(
-            "the pod {} is no member of this volume's cluster. Compare `etcdctl member list` in \
+            "the pod {} is not a member of this volume's cluster. Compare `etcdctl member list` in \
              all pods, and repair etcd until all of them are members of one cluster",
             pod_address.name_of(ordinal)
         )
@@ -88,7 +88,8 @@ fn scheme_fault(members: &[Member], has_peer_tls: bool) -> Option<String> {
         || {
             let state = if has_peer_tls { "off" } else { "on" };
             format!(
-                "TLS is {state} between etcd's members. Keep it {state} until after the takeover"
+                "the new peer TLS setting differs from etcd's: TLS is {state} between etcd's \
+                 members. Keep it {state} until after the takeover"
             )
         },
     )

@@ -279,8 +279,10 @@ impl Undo {
                 Err("--to needs --prefix or --match. For all keys, give --prefix ''")?;
             }
             Aim::Changes(Window { since: None, .. }) => {
-                Err("name the changes with --revision or --since. `raft-node archive log` lists \
-                     them, and prints the undo command")?;
+                Err(
+                    "`undo` needs --revision or --since to select the changes. `raft-node archive \
+                     log` lists them, and prints the undo command",
+                )?;
             }
             _ => {}
         }

@@ -105,7 +105,8 @@ pub(super) async fn restore(
     let file = (path != "-").then(|| BackupFile::at(place));
     let file = file.transpose().map_err(unwritten)?;
     if file.is_none() && io::stdout().is_terminal() {
-        return Err(unwritten(io::Error::other("it is a terminal; redirect the output")));
+        let why = "standard output is a terminal; redirect the output";
+        return Err(unwritten(io::Error::other(why)));
     }
     let (catalog, restored) = listed.replay(target, history).await?;
     let written = match &file {

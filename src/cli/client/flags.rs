@@ -212,7 +212,7 @@ impl TlsFlags {
     /// takes precedence over the flags, as in etcdctl.
     pub fn dialling(&self, is_https: Option<bool>) -> Result<Option<Dialling>, String> {
         if self.cert.is_some() != self.key.is_some() {
-            return Err("--cert and --key belong together".to_owned());
+            return Err("only one of --cert and --key is given; give both, or neither".to_owned());
         }
         if !is_https.unwrap_or(self.asks_for_tls()) {
             return Ok(None);
@@ -259,10 +259,11 @@ pub(super) mod tests {
 
     #[test]
     fn http_endpoint_disables_tls_even_when_tls_flags_are_given() {
+        let unpaired = "only one of --cert and --key is given; give both, or neither";
         for (line, is_https, expected) in [
             ("--cacert=file --insecure-transport=false", Some(false), Ok(false)),
             ("--insecure-skip-tls-verify", None, Ok(true)),
-            ("--cacert=file --key=file", None, Err("--cert and --key belong together".to_owned())),
+            ("--cacert=file --key=file", None, Err(unpaired.to_owned())),
         ] {
             assert_eq!(parsed(line).tls.dialling(is_https).map(|tls| tls.is_some()), expected);
         }

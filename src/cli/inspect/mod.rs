@@ -115,7 +115,7 @@ fn read(path: &Path) -> Result<Found, String> {
         let report = report.map_err(|error: storage::Error| error.to_string())?;
         let has_files = !(report.segments.is_empty() && report.snapshots.is_empty());
         if report.identity.is_none() && !has_files && report.damages.is_empty() {
-            let why = "no data of a member: the directory is new, or it was emptied";
+            let why = "found no member data: the directory is new, or it was emptied";
             return Err(format!("{}: {why}", path.display()));
         }
         return Ok(Found::Directory(Box::new(DirectoryView::of(path, &report))));

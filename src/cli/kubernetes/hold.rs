@@ -183,8 +183,9 @@ impl Hook<'_> {
                     let voters = facts.others.len() + 1;
                     if logged.replace((remain, voters)) != Some((remain, voters)) {
                         self.log(&format!(
-                            "this pod stays for the quorum: {remain} of {voters} voters would \
-                             remain, ready and older than {} s. `raft-node stop` stops it anyway",
+                            "this pod stays for the quorum: without it, only {remain} of {voters} \
+                             voters would be ready and older than {} s. To stop it anyway, run \
+                             `raft-node stop`",
                             self.settling.as_secs()
                         ));
                     }

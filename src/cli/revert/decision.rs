@@ -51,17 +51,17 @@ impl Refusal {
         let why = match self {
             Self::EtcdIsRunning => "etcd is running on this directory",
             Self::BackupOverEtcd => {
-                "it has data of etcd, which may be newer than the backup. To keep them, start etcd \
-                 with any --wal-dir of the earlier revert. To use the backup, move `member` and \
-                 the logs in any --wal-dir away, and repeat the command"
+                "the directory holds etcd data, which may be newer than the backup. To keep these \
+                 data, start etcd, with the earlier revert's --wal-dir if it had one. To use the \
+                 backup, move `member` and the logs in any --wal-dir away, and repeat the command"
             }
             Self::NoData => {
-                "it has no data of raft-node. Run this with the member's flags and volumes, in its \
-                 working directory. A member that was added after the rollback needs no revert: \
-                 take this command out of its init container. If only this member has lost its \
-                 data, start etcd on the others, and replace it with `etcdctl member remove` and \
-                 `member add`. If all members have lost their data, use --revert=BACKUP on all \
-                 members"
+                "the directory holds no raft-node data. Run this command with the member's flags \
+                 and volumes, in its working directory. A member that was added after the rollback \
+                 needs no revert: take this command out of its init container. If only this member \
+                 has lost its data, start etcd on the others, and replace it with `etcdctl member \
+                 remove` and `member add`. If all members have lost their data, use \
+                 --revert=BACKUP on all members"
             }
         };
         Error::refused(format!("{}: {why}", directory.display()))

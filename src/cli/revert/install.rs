@@ -53,7 +53,8 @@ pub(super) fn wal_dir(config: &NodeConfig, directory: &Path) -> PathBuf {
 }
 
 pub(super) fn has_log(folder: &Path) -> Result<bool, Error> {
-    let unreadable = |why| Error::refused(format!("{}: {why}. Run as its owner", folder.display()));
+    let unreadable =
+        |why| Error::refused(format!("cannot read {}: {why}. Run as its owner", folder.display()));
     Ok(!segments_in(&RealFileSystem, folder).map_err(unreadable)?.is_empty())
 }
 
@@ -101,7 +102,7 @@ pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<()
 pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     for folder in [Some(directory), config.etcd_wal_dir.as_deref()].into_iter().flatten() {
         if folder.exists() && access(folder, Access::WRITE_OK).is_err() {
-            let why = "may not be written by this user. Run as its owner, or use `chown -R`";
+            let why = "is not writable by this user. Run as its owner, or use `chown -R`";
             return Err(Error::refused(format!("{} {why}", folder.display())));
         }
     }
@@ -167,7 +168,8 @@ pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, 
         fs::rename(&config.data_dir, &aside)?;
         sync_directory(directory)
     };
-    move_aside().map_err(|source| Error::Failed { step: "the import cannot be moved", source })?;
+    let step = "the imported data cannot be moved aside";
+    move_aside().map_err(|source| Error::Failed { step, source })?;
     Ok(aside)
 }
 

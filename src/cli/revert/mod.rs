@@ -236,8 +236,10 @@ fn write(
     }
     if machine.store().size_in_use_bytes() > config.quota_bytes / 2 {
         let quota = ByteSize(config.quota_bytes);
-        notes
-            .push(format!("the data fill much of the quota of {quota}: see --quota-backend-bytes"));
+        notes.push(format!(
+            "the data use more than half of the quota of {quota}: check etcd's \
+             --quota-backend-bytes"
+        ));
     }
     let last_revision = machine.store().revision();
     notes.append(&mut source.notes);

@@ -25,7 +25,8 @@ pub(super) fn repeat(
     };
     let wanted = install::wal_dir(config, directory);
     let Some(log) = only_log(directory, kept, &wanted)? else { return done(Vec::new()) };
-    // Treat unreadable files as a finished rollback: a later etcd release may have changed them.
+    // If etcd's files cannot be opened, assume that the earlier rollback finished, and do not
+    // rewrite them. A newer etcd release may have converted them to a format that we cannot read.
     let Ok(files) = DataDir::open(&Paths::new(directory, Some(&log))) else {
         return done(Vec::new());
     };

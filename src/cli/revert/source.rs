@@ -206,13 +206,13 @@ fn of_backup(
     let named = Cluster::of_backup(&file).map_err(|why| unusable(&why))?;
     let Some((cluster, LogPosition { term, index })) = named else {
         return Err(unusable(
-            &"it names no members, because etcd, the archive or a release up to 0.2.0 wrote it. \
-              Use --revert without a file. If the members have no data, start them with this file \
-              in RAFT_RESTORE first (docs/backup.md)",
+            &"the backup names no members, because it was written by etcd, from the archive, or by \
+              raft-node 0.2.0 or earlier. If the members have no data, first start them with this \
+              file in RAFT_RESTORE (docs/backup.md). In either case, use --revert without a file",
         ));
     };
     if cluster.peers.iter().any(|peer| peer.address.is_empty()) {
-        return Err(unusable(&"it lacks the peer URL of a member. Back up another member"));
+        return Err(unusable(&"the backup lacks the peer URL of a member. Back up another member"));
     }
     let cluster = Cluster { is_https, ..cluster };
     let store = backup.into_store().map_err(|why| unusable(&why))?;
@@ -251,7 +251,7 @@ fn of_backup(
     let Some(member_id) = member_id else {
         let members = cluster.peers.iter().map(|peer| format!("{}={}", peer.name, peer.address));
         return Err(unusable(&format!(
-            "none of its members has this name or peer URL. Its members are {}",
+            "no member in the backup has this name or peer URL. The backup's members are {}",
             members.collect::<Vec<_>>().join(",")
         )));
     };
@@ -303,7 +303,8 @@ fn open(disk: &ReadOnly) -> Result<(Replayed<ReadOnly>, NodeId, u64), String> {
 /// there.
 pub(super) fn lock(directory: &Path) -> Result<Option<File>, Error> {
     let path = directory.join("lock");
-    let failed = |why| Error::refused(format!("{}: {why}. Run as its owner", path.display()));
+    let failed =
+        |why| Error::refused(format!("cannot lock {}: {why}. Run as its owner", path.display()));
     let file = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file.map_err(failed)?,
@@ -328,7 +329,7 @@ pub(super) fn unreadable(why: &impl Display) -> Error {
 fn decode(command: &bytes::Bytes) -> Result<Envelope, Error> {
     Envelope::decode(command).map_err(|why| {
         Error::refused(format!(
-            "the log has a command of a later release ({why}): use that release"
+            "cannot decode a log entry written by a later release ({why}): revert with that release"
         ))
     })
 }

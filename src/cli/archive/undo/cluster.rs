@@ -189,9 +189,9 @@ pub(super) async fn skip_rewritten(
         }
     };
     let is_complete = written_keys(client, spans, (read_at, now), &mut skip).await?;
-    is_complete
-        .then_some(())
-        .ok_or_else(|| Status::aborted("the changes since the preview are compacted"))
+    let why = "could not check for writes since the preview, because the cluster has compacted \
+               those revisions";
+    is_complete.then_some(()).ok_or_else(|| Status::aborted(why))
 }
 
 /// Calls `visit` for each key written in the revisions `after + 1..=now`, and possibly later ones.
@@ -238,7 +238,7 @@ async fn watch(
                 return Ok(Some(response.compact_revision));
             }
             Some(response) if !response.canceled => response,
-            _ => return Err(Status::aborted("the latest changes cannot be watched")),
+            _ => return Err(Status::aborted("the watch for recent changes ended or timed out")),
         };
         response.events.iter().filter_map(|event| event.kv.as_ref()).for_each(|kv| visit(&kv.key));
         let reached = match response.events.last() {

@@ -172,7 +172,7 @@ async fn of_changes<'a>(
     match (window.since, window.until) {
         (_, Some(Target::Revision(until))) if until > known.to.revision => {
             return Err(Refusal::needs_attention(format!(
-                "revision {until} is not archived: end with --until {}",
+                "revision {until} is not archived. To stop at the archive's end, use --until {}",
                 known.to.revision
             )));
         }
@@ -182,7 +182,7 @@ async fn of_changes<'a>(
                 let remedy = format!("Begin with --since {}", known.from.revision + 1);
                 return Err(Refusal::needs_attention(format!("{why}. {remedy}")));
             }
-            remark(&format!("warning: {why}, and are not taken back"));
+            remark(&format!("warning: {why}, so the undo does not take them back"));
         }
         _ => {}
     }

@@ -194,9 +194,12 @@ async fn plan(
     // Equal cluster ids prove nothing, because many clusters share an id.
     let evidence = match foreign.or(sample.iter().find(is_foreign).map(|kv| word(&kv.key))) {
         Some(key) => Some(format!(
-            "its key {key} differs from the archive, although the key predates the archived state"
+            "the cluster's key {key} differs from the archive, although the key predates the \
+             archived state"
         )),
-        None => (read_at < known.revision).then(|| format!("it is only at revision {read_at}")),
+        None => {
+            (read_at < known.revision).then(|| format!("the cluster is only at revision {read_at}"))
+        }
     };
     let address = client.address;
     if let Some(evidence) = evidence {
