@@ -389,7 +389,7 @@ async fn exchange(
 
 fn unframe(mut frame: Bytes) -> Result<Bytes, CallError> {
     let Some(head) = frame.first_chunk::<FRAME_HEAD_BYTES>().copied() else {
-        return Err(CallError::Malformed("no message in the answer"));
+        return Err(CallError::Malformed("the response contains no gRPC message"));
     };
     let body = frame.split_off(FRAME_HEAD_BYTES);
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;

@@ -95,5 +95,5 @@ pub fn compose_tool() -> Result<&'static [&'static str], String> {
         };
         tools.into_iter().find(is_installed)
     });
-    TOOL.ok_or_else(|| "there is neither `docker compose` nor `docker-compose`".to_owned())
+    TOOL.ok_or_else(|| "cannot run `docker compose` or `docker-compose`: install one".to_owned())
 }

@@ -43,7 +43,8 @@ impl Docker {
             .find(|name| network.map_or_else(|| is_peer_network(name), |wanted| wanted == *name));
         if let (Some(wanted), None) = (network, found) {
             let container = &containers[0];
-            return Err(format!("{container} is not on {wanted}, but on {}", networks.join(", ")));
+            let networks = networks.join(", ");
+            return Err(format!("{container} is not on the network {wanted}, but on {networks}"));
         }
         Ok(Self {
             containers: containers.to_vec(),
@@ -62,7 +63,8 @@ impl Docker {
 
     /// The network between the members.
     pub fn peer_network(&self) -> Result<&str, String> {
-        let missing = "no network of the containers ends in _peers: name it with `drill --network`";
+        let missing = "cannot find the containers' peer network, because no network name ends in \
+                       _peers: name the network with `drill --network`";
         self.peer_network.as_deref().ok_or_else(|| missing.to_owned())
     }
 

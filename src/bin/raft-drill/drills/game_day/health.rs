@@ -171,7 +171,7 @@ impl Timeline {
             since = since.max(Some(last.at));
         }
         let led = since.filter(|_| leaders == 1);
-        led.ok_or_else(|| format!("{leaders} members said that they lead"))
+        led.ok_or_else(|| format!("{leaders} members reported being the leader; expected one"))
     }
 }
 
@@ -222,11 +222,11 @@ mod tests {
         assert!(correct_since(&whole[..2], None).unwrap_err().contains("node3 never answered"));
         let killed = [&whole[..], &[(50, 0, Silent)]].concat();
         let faulty = Some((0, Silent));
-        assert!(correct_since(&killed, faulty).unwrap_err().contains("0 members said"));
+        assert!(correct_since(&killed, faulty).unwrap_err().contains("0 members reported"));
         let led = [&killed[..], &[(80, 1, Leads)]].concat();
         assert_eq!(correct_since(&led, faulty), Ok(80));
         assert!(correct_since(&led, None).unwrap_err().contains("node1 was wrong: \"no answer\""));
         let two = [&whole[..], &[(90, 2, Leads)]].concat();
-        assert!(correct_since(&two, None).unwrap_err().contains("2 members said"));
+        assert!(correct_since(&two, None).unwrap_err().contains("2 members reported"));
     }
 }

@@ -312,7 +312,7 @@ impl Ledger {
             if !self.was_sent(&key) {
                 findings.phantom.add(format!("member {reader} holds {key}, which no client wrote"));
             } else if kv.value != value(&kv.key) {
-                findings.lost.add(format!("member {reader} holds another value at {key}"));
+                findings.lost.add(format!("member {reader} holds the wrong value for {key}"));
             } else if kv.version != 1
                 || acked_revision.is_some_and(|acked| acked != kv.mod_revision)
             {

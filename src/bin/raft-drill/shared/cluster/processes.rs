@@ -40,7 +40,9 @@ pub fn temporary_directory() -> Result<TempDir, String> {
     let volume = std::env::var_os("RAFT_DATA_DIR").filter(|_| !temporary.is_dir());
     (tempfile::Builder::new().prefix("raft-drill-").permissions(Permissions::from_mode(0o700)))
         .tempdir_in(volume.map_or(temporary, PathBuf::from))
-        .map_err(|error| format!("cannot create a temporary directory, set TMPDIR: {error}"))
+        .map_err(|error| {
+            format!("cannot create a temporary directory: {error}. Set TMPDIR to a writable path")
+        })
 }
 
 impl Processes {

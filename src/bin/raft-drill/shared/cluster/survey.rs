@@ -98,7 +98,7 @@ pub async fn until_back(
         };
         if begun.elapsed() > within {
             let name = cluster.name(member);
-            return Err(format!("{name} is not back after {} s: {reason}", within.as_secs()));
+            return Err(format!("{name} has not recovered after {} s: {reason}", within.as_secs()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -112,25 +112,25 @@ async fn why_not_recovered(
     goal: u64,
 ) -> Result<Option<&'static str>, String> {
     let Some(status) = status(link).await else {
-        return Ok(Some("it does not answer"));
+        return Ok(Some("the member does not answer"));
     };
     if status.leader == 0 {
-        return Ok(Some("it knows no leader"));
+        return Ok(Some("the member knows no leader"));
     }
     if status.raft_applied_index < goal {
-        return Ok(Some("it has not caught up"));
+        return Ok(Some("the member has not caught up"));
     }
     if !serves(link).await {
-        return Ok(Some("its gRPC health is not SERVING"));
+        return Ok(Some("the member's gRPC health is not SERVING"));
     }
     let read = RangeRequest { key: b"\0"[..].into(), ..Default::default() };
     if link.unary::<RangeResponse>(grpc::RANGE, &read, REQUEST_DEADLINE).await.is_err() {
-        return Ok(Some("it answers no linearizable read"));
+        return Ok(Some("a linearizable read from the member failed"));
     }
     let cluster = cluster.clone();
     let healthy = tokio::task::spawn_blocking(move || cluster.is_healthy(member));
     let healthy = healthy.await.map_err(|stopped| stopped.to_string())??;
-    Ok((!healthy).then_some("docker does not report it healthy"))
+    Ok((!healthy).then_some("docker does not report the container as healthy"))
 }
 
 /// Checks gRPC health, using the strictest service that the server knows.
