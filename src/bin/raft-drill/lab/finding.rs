@@ -106,7 +106,7 @@ impl Rule {
                  another member."
             }
             Self::KeepAliveStopped => {
-                "Go on with keep-alives after an error. If the lease has ended, get a new one."
+                "Keep sending keep-alives after an error. If the lease has ended, get a new one."
             }
             Self::RegistrationLost => {
                 "When the lease has ended (a keep-alive returns no time to live; Go: its channel \
@@ -135,7 +135,7 @@ impl Rule {
             Self::WatchesPiledUp => {
                 "Cancel a watch before you replace it, because the library may resume it too."
             }
-            Self::RegistrationUnleased => "Name the new lease when you put the key again.",
+            Self::RegistrationUnleased => "Attach the new lease when you put the key again.",
             Self::SelfDeadlock => {
                 "Name the key after its lease, so that a retry finds it. Before you queue under \
                  another lease, revoke the first one, and stop its keep-alives."

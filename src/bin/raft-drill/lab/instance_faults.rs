@@ -25,9 +25,10 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
     let is_played_by_proxy = matches!(kind, Kind::CutOff | Kind::LoseRequest);
     match roster {
         Roster::Whole => Some("faults that target application instances need --instances"),
-        Roster::Declared | Roster::Discovered if !is_played_by_proxy => {
-            Some("the lab has not started the instances: use `lab run --instances N -- COMMAND`")
-        }
+        Roster::Declared | Roster::Discovered if !is_played_by_proxy => Some(
+            "this fault works only on instances that the lab started: use \
+             `lab run --instances N -- COMMAND`",
+        ),
         _ => None,
     }
 }

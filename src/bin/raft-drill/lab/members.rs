@@ -83,7 +83,10 @@ impl Members {
         while TcpStream::connect(self.address(member)).await.is_err() {
             if self.processes.is_healthy(member) != Ok(true) || Instant::now() > deadline {
                 let tail = self.processes.log_tail(member);
-                return Err(format!("{} does not start:\n{tail}", member_name(member)));
+                return Err(format!(
+                    "{} failed to start; its log ends with:\n{tail}",
+                    member_name(member)
+                ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

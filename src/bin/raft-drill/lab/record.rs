@@ -15,7 +15,7 @@ use std::time::SystemTime;
 /// The memory limit for the recorded calls, watches, events and changes of a run.
 const BYTES_MAX: usize = 512 << 20;
 
-const TOO_MUCH: &str = "the traffic outgrew the lab's record of 512 MiB: lower the load";
+const TOO_MUCH: &str = "the recorded traffic exceeded the lab's limit of 512 MiB: lower the load";
 
 /// The client name given to the lab's own load and to probes. Their calls are not recorded.
 pub const LAB: &str = "the lab";

@@ -132,7 +132,7 @@ fn check_origin(headers: &HeaderMap, advertised: &str) -> Result<(), &'static st
     }
     match text(header::ORIGIN) {
         Some(origin) if origin.strip_prefix("http://") != Some(host) => {
-            Err("pages of other sites may not call the lab")
+            Err("the lab refuses cross-origin requests")
         }
         _ => Ok(()),
     }
@@ -285,7 +285,9 @@ async fn set_load(State(site): State<Site>, body: Bytes) -> Response {
 pub fn call(url: &str, method: Method, body: String) -> Result<Value, String> {
     let address = url.trim_start_matches("http://").trim_end_matches('/');
     let timeout = Duration::from_secs(90);
-    let absent = |why: &str| format!("no lab at {address} ({why}): start one, or give its --url");
+    let absent = |why: &str| {
+        format!("found no lab at {address} ({why}): start a lab, or give its address with --url")
+    };
     let parsed = address.parse().map_err(|_| absent("expected HOST:PORT"))?;
     let (dialer, request) = (Dialer::plain(), (method, "/api/faults", body.into()));
     let fetch =

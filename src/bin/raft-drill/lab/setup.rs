@@ -138,7 +138,10 @@ impl Setup {
         let beside = || std::env::current_exe().map(|exe| exe.with_file_name("raft-node"));
         let binary = self.binary.clone().map_or_else(beside, Ok).map_err(|why| why.to_string())?;
         if !binary.is_file() {
-            return Err(format!("{} is missing: build it, or give --binary", binary.display()));
+            return Err(format!(
+                "the server binary {} is missing: build it, or give --binary",
+                binary.display()
+            ));
         }
         Ok(binary)
     }

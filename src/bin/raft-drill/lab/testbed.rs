@@ -89,12 +89,13 @@ impl Testbed {
     /// The reason why this lab cannot inject `kind`, or `None` if it can.
     pub fn obstacle(&self, kind: Kind) -> Option<&'static str> {
         if kind == Kind::LoseDisk && self.system() == System::Etcd {
-            return Some("a member of etcd does not start without its log");
+            return Some("an etcd member cannot restart after losing its log");
         }
         if kind.hits_instance() {
             return instance_faults::obstacle(kind, self.stage.record().roster);
         }
-        (kind.ends_tokens() && self.passwords.is_none()).then_some("tokens need --login")
+        (kind.ends_tokens() && self.passwords.is_none())
+            .then_some("faults that invalidate tokens need --login")
     }
 
     /// The leader that `link`'s member follows, if that member is ready.
@@ -197,7 +198,7 @@ impl Testbed {
             ));
         }
         if let Some(why) = self.obstacle(kind) {
-            return Err(format!("{name} cannot be played: {why}"));
+            return Err(format!("cannot inject the fault {name}: {why}"));
         }
         let target = request.target.as_deref().unwrap_or(kind.default_target());
         let (member, instance) = if kind.hits_instance() {
@@ -212,12 +213,14 @@ impl Testbed {
             ));
         }
         if member.is_some() && kind.is_global() {
-            return Err(format!("{name} concerns all members, and takes no target"));
+            return Err(format!("the fault {name} affects all members, so it takes no target"));
         }
         // Wipe a disk only while all members are ready. Otherwise it may hold one of the last
         // copies of a write.
         if kind == Kind::LoseDisk && !self.is_settled().await {
-            return Err(format!("{name} could lose data now: wait until all members are ready"));
+            return Err(format!(
+                "injecting {name} now could lose data: wait until all members are ready"
+            ));
         }
         let occupies = |kind: Kind| kind.of_process().is_some();
         let clashes = |other: &&Fault| {
@@ -228,7 +231,10 @@ impl Testbed {
         };
         let mut record = self.stage.record();
         if let Some(other) = record.faults.iter().filter(|other| !other.ended).find(clashes) {
-            return Err(format!("wait for the end of `{}`, or heal it", other.title()));
+            return Err(format!(
+                "the new fault conflicts with an active one: wait for the end of `{}`, or heal it",
+                other.title()
+            ));
         }
         let from = self.stage.now();
         let fault = Fault {

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
                               endpoints in ETCD_ENDPOINTS";
-const STARVED: &str = "the cluster served for less than half of the time: is this host too busy?";
+const STARVED: &str =
+    "the cluster was available for less than half of the time: is this host too busy?";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
 const UNRECOVERED: &str = "the application's calls still failed, but the run ended too soon to \

@@ -47,8 +47,12 @@ impl std::str::FromStr for Probe {
         if !text.starts_with("http://") && !text.starts_with("https://") {
             return Ok(Self::Script(text.to_owned()));
         }
-        let advice =
-            || format!("write a URL such as 'http://127.0.0.1:800${NUMBER_VARIABLE}/ready'");
+        let advice = || {
+            format!(
+                "the probe's URL is not valid: write a URL such as \
+                 'http://127.0.0.1:800${NUMBER_VARIABLE}/ready'"
+            )
+        };
         expand(text, InstanceId::FIRST).map(|_| Self::Url(text.to_owned())).ok_or_else(advice)
     }
 }
@@ -112,7 +116,7 @@ fn of_exit(status: ExitStatus) -> (Answer, String) {
         Some(code) if !SILENT_CODES.contains(&code) => Answer::No,
         _ => Answer::Silence,
     };
-    let hint = ": the shell found no such command, and a URL begins with http://";
+    let hint = ": the shell found no such command; if you meant a URL, begin it with http://";
     (answer, format!("ended with {status}{}", if status.code() == Some(127) { hint } else { "" }))
 }
 

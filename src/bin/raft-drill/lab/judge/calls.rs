@@ -123,7 +123,8 @@ impl<'r> Case<'r> {
         let efforts = bad.chunk_by(|call, next| success_after(call) == success_after(next));
         let effort = efforts.max_by_key(|effort| length(effort))?;
         let time = Some(length(effort)).filter(|time| *time > self.limit)?;
-        let what = format!("No call succeeded for {}, although the cluster served.", seconds(time));
+        let what =
+            format!("No call succeeded for {}, although the cluster was available.", seconds(time));
         let doubt = (!self.clings(effort)).then_some("calls failed at a healthy member too");
         let finding = Finding::at_call(Rule::Stalled, effort[0], what, doubt);
         Some(Finding { at: finding.at.max(window.start), ..finding })

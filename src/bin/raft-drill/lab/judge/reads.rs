@@ -26,8 +26,9 @@ impl Case<'_> {
         let changes = changes_by_keys(self.record, series.keys().map(|(_, keys)| *keys));
         for ((_, keys), reads) in &series {
             let stale = self.stale(reads, &changes[keys]);
-            // Tolerate one stale read, because a client has no other way to detect a lagging
-            // member.
+            // Report stale reads only if this client made at least two on this key range. One is
+            // tolerated, because a client cannot tell that a member lags until that member returns
+            // a stale response.
             if stale.len() > 1 {
                 judgement.findings.extend(stale);
             }

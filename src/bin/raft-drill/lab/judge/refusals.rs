@@ -108,8 +108,8 @@ impl<'r> Case<'r> {
             || next.is_some_and(Call::is_unary)
             || last.method == Method::KeepAlive && lease_end.is_some_and(|at| time.contains(at));
         let what = format!(
-            "No call succeeded for {}, although the cluster served. The client waited for {} to \
-             return.",
+            "No call succeeded for {}, although the cluster was available. The client waited for \
+             {} to return.",
             seconds(length),
             member_name(last.member)
         );

@@ -56,18 +56,18 @@ impl Case<'_> {
                 entry.or_insert((key, Vec::new())).1.push(time);
             }
         }
-        let mut find = |client: Arc<str>,
-                        method: Option<Method>,
-                        key: &[u8],
-                        (at, count): (Ms, usize)| {
-            let what = if method.is_none() {
-                format!("The process connected {count} times in a second, while no member served.")
-            } else {
-                format!("The call failed {count} times in a second, and was repeated at once.")
+        let mut find =
+            |client: Arc<str>, method: Option<Method>, key: &[u8], (at, count): (Ms, usize)| {
+                let what = if method.is_none() {
+                    format!(
+                        "The process connected {count} times in a second, with no member available."
+                    )
+                } else {
+                    format!("The call failed {count} times in a second, and was repeated at once.")
+                };
+                let (rule, key, doubt) = (Rule::RetryStorm, key.to_vec(), Some(DOUBT));
+                findings.push(Finding { rule, client, at, method, key, what, doubt });
             };
-            let (rule, key, doubt) = (Rule::RetryStorm, key.to_vec(), Some(DOUBT));
-            findings.push(Finding { rule, client, at, method, key, what, doubt });
-        };
         for ((client, method, _), (key, attempts)) in series {
             if let Some(storm) = storm(attempts, PER_SECOND_MIN) {
                 find(client.clone(), Some(method), key, storm);

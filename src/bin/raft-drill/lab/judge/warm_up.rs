@@ -38,7 +38,11 @@ impl Awaited {
     pub fn describe(self, record: &Record) -> String {
         let latest = |of: fn(&Instance) -> &Answers| {
             let answer = |(id, instance)| {
-                format!("for {}, it {}", record.name_of(id), of(instance).wording_at(Ms::MAX))
+                format!(
+                    "for {}, the probe {}",
+                    record.name_of(id),
+                    of(instance).wording_at(Ms::MAX)
+                )
             };
             record.numbered().map(answer).collect::<Vec<_>>().join("; ")
         };
@@ -52,10 +56,12 @@ impl Awaited {
                 let hint = unassigned.map(|process| {
                     format!(": the lab cannot tell which instance {} is", process.name)
                 });
-                format!("a request of {id}{}", hint.unwrap_or_default())
+                format!("a request from {id}{}", hint.unwrap_or_default())
             }
-            Self::Leader => format!("a leader by --leads: {}", latest(|instance| &instance.leads)),
-            Self::AllReady(id) => format!("--ready of {id}, for at most a minute"),
+            Self::Leader => {
+                format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
+            }
+            Self::AllReady(id) => format!("{id} to pass --ready, for at most a minute"),
             Self::SteadyTraffic => "a long-running client that has opened its watches".to_owned(),
         }
     }

@@ -194,12 +194,14 @@ impl<'r> Series<'_, 'r> {
         let retry = watches().rfind(|retry| retry.requested >= watch.requested).unwrap_or(watch);
         let how = match (watch.ending, retry.ending) {
             (Ending::Compacted, _) | (_, Ending::Compacted) => "met a compaction",
-            (Ending::Denied, _) | (_, Ending::Denied) => "was refused for its token",
+            (Ending::Denied, _) | (_, Ending::Denied) => "was refused for lack of a valid token",
             (Ending::Cancelled, _) => "timed out",
             _ => "broke",
         };
-        let mut what =
-            format!("The watch {how}. In {} of service, no other took its place.", seconds(time));
+        let mut what = format!(
+            "The watch {how}. No watch replaced it, although the cluster was available for {}.",
+            seconds(time)
+        );
         // A client that keeps retrying with an invalid token still needs the watch, even if the
         // keys are read meanwhile.
         let is_locked_out = retry.ending == Ending::Denied

@@ -78,7 +78,8 @@ impl RunArgs {
     /// Prints the verdict, and writes the reports.
     pub fn run(&self, setup: &Setup) -> Outcome {
         let unwritable = |why| {
-            output::progress(&format!("raft-drill: --report {}: {why}", self.report.display()));
+            let folder = self.report.display();
+            output::progress(&format!("raft-drill: cannot write to --report {folder}: {why}"));
             Outcome::Inconclusive
         };
         if let Err(why) = std::fs::create_dir_all(&self.report) {
@@ -226,7 +227,7 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
         }
     }
     if let Some((_, why)) = omitted.first().filter(|_| steps.is_empty()) {
-        return Err(format!("this scenario cannot be played: {why}"));
+        return Err(format!("none of this scenario's faults can be injected: {why}"));
     }
     steps.iter().try_for_each(|step| step.check_size(members, instances))?;
     let course = &mut testbed.stage.record().course;
@@ -262,7 +263,7 @@ async fn await_start(stage: &Arc<Stage>, is_quiet: bool) -> Result<(), Ending> {
             output::progress(&format!("The faults wait for {what}"));
             is_noted = true;
         }
-        let late = format!("after 5 minutes, the faults still waited for {what}");
+        let late = format!("the warm-up timed out after 5 minutes while waiting for {what}");
         match awaited {
             _ if began.elapsed() < COMMAND_WITHIN => {}
             Awaited::Request => return Err(Ending::CutShort),
@@ -296,6 +297,6 @@ async fn verify(script: &str, launcher: &Launcher) -> Ending {
     match timeout(COMMAND_WITHIN, shell).await {
         Ok(Ok(())) => Ending::Played,
         Ok(Err(how)) => Ending::Failure(format!("--verify {how}")),
-        Err(_) => Ending::Failure("--verify did not end in 5 minutes".to_owned()),
+        Err(_) => Ending::Failure("the --verify command timed out after 5 minutes".to_owned()),
     }
 }

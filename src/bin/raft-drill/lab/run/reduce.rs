@@ -101,8 +101,8 @@ pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<
         let Some(guess) = since_takeover(record, &charge.finding).or_else(likeliest) else {
             return Default::default();
         };
-        let hint = if charge.fails { " (--reduce finds out)" } else { "" };
-        (format!("This command probably repeats it{hint}:"), command(words, &guess))
+        let hint = if charge.fails { " (check with --reduce)" } else { "" };
+        (format!("This command probably reproduces the finding{hint}:"), command(words, &guess))
     };
     verdict.charges.iter().map(suggestion).collect()
 }
@@ -132,7 +132,7 @@ pub fn search(
                 runs.insert(run.clone(), failures);
             }
             if runs[&run].contains(&wanted) {
-                *repeat = ("This command has repeated it:".to_owned(), command(words, name));
+                *repeat = ("This command reproduced the finding:".to_owned(), command(words, name));
                 continue 'charges;
             }
         }
@@ -194,10 +194,10 @@ mod tests {
         let words = "drill run --scenario all --reduce --seed=2 -- sh --scenario a;b".split(' ');
         let words: Vec<String> = words.map(str::to_owned).collect();
         for (needed, sentence, scenario, runs) in [
-            (&[Kind::Kill][..], "has repeated", "kill:node1", 1),
-            (&[Kind::Reset], "has repeated", "reset", 3),
-            (&[Kind::Compact, Kind::Kill], "has repeated", "compact,kill:node1", 5),
-            (&[Kind::Compact, Kind::Reset], "has repeated", "compact,reset,kill", 6),
+            (&[Kind::Kill][..], "command reproduced", "kill:node1", 1),
+            (&[Kind::Reset], "command reproduced", "reset", 3),
+            (&[Kind::Compact, Kind::Kill], "command reproduced", "compact,kill:node1", 5),
+            (&[Kind::Compact, Kind::Reset], "command reproduced", "compact,reset,kill", 6),
             (&[Kind::Outage], "None of 6", "kill:node1", 6),
         ] {
             let mut count = 0;

@@ -120,7 +120,7 @@ impl std::str::FromStr for Step {
             }
             [] => Ok(()),
             [target] => check_target(kind, target),
-            _ => Err("write FAULT:TARGET:DURATION, as in kill:node1:30s".to_owned()),
+            _ => Err("invalid fault: write FAULT:TARGET:DURATION, as in kill:node1:30s".to_owned()),
         };
         checked.map_err(|why| format!("{text}: {why}"))?;
         Ok(Self { kind, target: parts.get(1).map(|target| (*target).to_owned()), duration })
@@ -141,16 +141,21 @@ fn member_number(target: &str) -> Option<usize> {
 }
 
 fn check_target(kind: Kind, target: &str) -> Result<(), String> {
-    let duration = "and a duration needs a unit, as in 30s";
+    let invalid = |targets: &str| {
+        format!(
+            "{target:?} is not a valid target or duration: a target is {targets}; a duration \
+             needs a unit, as in 30s"
+        )
+    };
     if kind.hits_instance() {
         let is_known = INSTANCE_TARGETS.contains(&target) || InstanceId::parse(target).is_some();
-        let advice = || format!("a target is leader, standby or an instance's number, {duration}");
+        let advice = || invalid("leader, standby or an instance's number");
         is_known.then_some(()).ok_or_else(advice)
     } else if member_number(target).is_none() && !TARGETS.contains(&target) {
         let others = TARGETS.join(", ");
-        Err(format!("a target is a member such as node1, or one of {others}, {duration}"))
+        Err(invalid(&format!("a member such as node1, or one of {others}")))
     } else if kind.is_global() && target != "all" {
-        Err("this fault concerns all members, and takes no target".to_owned())
+        Err("this fault affects all members, so it takes no target".to_owned())
     } else if kind.needs_member() && target == "all" {
         let why = "this fault needs one member as its target; to affect all members, use `outage` \
                    or `lose-quorum`";

@@ -58,7 +58,7 @@ impl Supervisor<'_> {
         match failure {
             Some(_) if self.restarts_failures && record.has_traffic() => {}
             Some(how) => {
-                let hint = "; if it does so by design, give --restart";
+                let hint = "; if this exit is intended, give --restart";
                 let hint = if record.faults.is_empty() || !self.has_schedule { "" } else { hint };
                 return Some(Ending::Failure(format!("{name} {how}{hint}")));
             }

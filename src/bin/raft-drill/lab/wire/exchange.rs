@@ -34,7 +34,7 @@ const METHODS: [(Method, &str, &str); 12] = [
     (Method::Authenticate, AUTHENTICATE, "/auth/authenticate"),
 ];
 
-const UNDECODED: &str = "a message was compressed, or could not be decoded";
+const UNDECODED: &str = "the lab could not decode a message, which was compressed or malformed";
 pub const LOGIN: &str = "a client turned authentication on, which locks the lab out: use the lab's \
                          --login instead";
 

@@ -23,7 +23,8 @@ use piece::{Part, Piece, Unreadable, header};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const TLS: &str = "a client spoke TLS: give the lab --tls, or turn TLS off";
+const TLS: &str =
+    "a client used TLS on a plaintext port: give the lab --tls, or turn TLS off in the client";
 const NO_HTTP: &str = "a connection carried a protocol other than HTTP";
 /// The first byte of a TLS handshake.
 const TLS_RECORD: u8 = 0x16;

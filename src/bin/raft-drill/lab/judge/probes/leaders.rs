@@ -84,7 +84,8 @@ impl Inquiry<'_, '_> {
     fn two_leaders(&self, overlap: &Overlap) -> Option<Finding> {
         let Overlap { pair: [first, second], time } = overlap;
         let hint = if time.start < self.case.first_fault() {
-            " That began before any fault: does --leads use $LAB_INSTANCE to ask each instance?"
+            " The overlap began before any fault: does --leads use $LAB_INSTANCE to ask each \
+             instance?"
         } else {
             ""
         };
