@@ -36,8 +36,9 @@ impl Content {
         let buckets = reader.buckets()?;
         let revision = meta(&reader, &buckets)?.compacted.max(1);
         let mut content = Self { revision, ..Self::default() };
-        let keys =
-            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
+        let keys = buckets
+            .get(schema::KEYS.as_bytes())
+            .ok_or(Error::Content("the `key` bucket is missing"))?;
         reader.walk(keys, &mut |at, value| {
             let (revision, _, deleted) = schema::parse_revision(at)?;
             content.revision = content.revision.max(revision);

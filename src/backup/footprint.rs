@@ -89,8 +89,9 @@ impl Footprint {
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let revision = check::meta(&reader, &buckets)?.compacted.max(1);
-        let keys =
-            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
+        let keys = buckets
+            .get(schema::KEYS.as_bytes())
+            .ok_or(Error::Content("the `key` bucket is missing"))?;
         let mut found = Self { revision, ..Self::default() };
         let mut is_complete = true;
         let mut sizes = HashMap::<u64, u64>::new();

@@ -28,13 +28,13 @@ const PAGE_BYTES_MAX: u64 = 1 << 30;
 
 /// The offsets and magic numbers of common archive and compression formats.
 const PACKED: [(usize, &[u8], &str); 7] = [
-    (0, b"\x1f\x8b", "it is compressed with gzip; unpack it first"),
-    (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; unpack it first"),
-    (0, b"\xfd7zXZ\0", "it is compressed with xz; unpack it first"),
-    (0, b"BZh", "it is compressed with bzip2; unpack it first"),
-    (0, b"\x04\x22\x4d\x18", "it is compressed with lz4; unpack it first"),
-    (0, b"PK\x03\x04", "it is a compressed zip archive; unpack it first"),
-    (257, b"ustar", "it is a tar archive; unpack it first"),
+    (0, b"\x1f\x8b", "the file is compressed with gzip; unpack it first"),
+    (0, b"\x28\xb5\x2f\xfd", "the file is compressed with zstd; unpack it first"),
+    (0, b"\xfd7zXZ\0", "the file is compressed with xz; unpack it first"),
+    (0, b"BZh", "the file is compressed with bzip2; unpack it first"),
+    (0, b"\x04\x22\x4d\x18", "the file is compressed with lz4; unpack it first"),
+    (0, b"PK\x03\x04", "the file is a compressed zip archive; unpack it first"),
+    (257, b"ustar", "the file is a tar archive; unpack it first"),
 ];
 
 /// The bytes of a file.
@@ -91,19 +91,19 @@ impl Source for OnDisk {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
-    #[error("it cannot be read: {0}")]
+    #[error("the file cannot be read: {0}")]
     Io(#[from] io::Error),
     /// The file's length is not valid for a database, with or without a hash.
     #[error(
-        "it has {bytes} bytes and no SHA-256 at its end. It is truncated, or it is neither a file \
-         from `etcdctl snapshot save` nor etcd's member/snap/db"
+        "the file has {bytes} bytes and no SHA-256 at its end. It is truncated, or it is neither \
+         a file from `etcdctl snapshot save` nor etcd's member/snap/db"
     )]
     NoHash {
         /// The length of the file.
         bytes: u64,
     },
     /// The hash does not match the content.
-    #[error("its trailing SHA-256 does not match its content: it is damaged")]
+    #[error("the file is damaged: its trailing SHA-256 does not match its content")]
     HashDiffers,
     /// The pages do not form a valid database.
     #[error("page {page} is damaged: {what}")]
@@ -114,12 +114,12 @@ pub enum Error {
         what: &'static str,
     },
     /// The file's content is not that of a valid etcd database.
-    #[error("it is not an etcd database: {0}")]
+    #[error("the file is not an etcd database: {0}")]
     Content(&'static str),
     /// The file has an unknown schema version.
     #[error(
-        "it has the storage version {0:?}, but this release reads only versions up to 3.7. Use a \
-         later raft-node, or convert the data with `etcdutl migrate --target-version 3.7`"
+        "the database has storage version {0:?}, but this release reads only versions up to 3.7. \
+         Use a later raft-node, or convert the data with `etcdutl migrate --target-version 3.7`"
     )]
     Version(String),
 }

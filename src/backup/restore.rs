@@ -47,8 +47,9 @@ impl Backup {
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let mut revision = check::meta(&reader, &buckets)?.compacted.max(1);
-        let keys_at =
-            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
+        let keys_at = buckets
+            .get(schema::KEYS.as_bytes())
+            .ok_or(Error::Content("the `key` bucket is missing"))?;
         let (mut keys, mut deleted) = (ForeignVersions::default(), Deleted::new());
         reader.walk(keys_at, &mut |at, value| {
             let (main, sub, is_deletion) = schema::parse_revision(at)?;

@@ -87,7 +87,7 @@ pub(crate) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
         let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
         Some((main, u32::try_from(sub).ok()?, deleted)).filter(|_| (1..i64::MAX).contains(&main))
     };
-    parse().ok_or(Error::Content("a key in its history is not a valid revision"))
+    parse().ok_or(Error::Content("a stored revision number is invalid"))
 }
 
 /// Decodes the revision of a compaction. Unlike the revision of a key, it may be 0.
