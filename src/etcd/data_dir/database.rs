@@ -106,8 +106,9 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
         revision: compacted.max(EMPTY_REVISION),
         horizon: if history == History::Kept { compacted } else { i64::MAX },
     };
-    let keys =
-        buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no `key` bucket"))?;
+    let keys = buckets
+        .get(schema::KEYS.as_bytes())
+        .ok_or(Error::Content("the `key` bucket is missing"))?;
     reader.walk(keys, &mut |at, value| versions.push(at, value))?;
     let leases = restore::leases(&reader, &buckets)?;
     let auth = restore::auth(&reader, &buckets)?;

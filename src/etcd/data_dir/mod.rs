@@ -90,17 +90,18 @@ pub(crate) enum Error {
     Database { path: PathBuf, source: reader::Error },
     #[error("{}: {source}", .path.display())]
     Version { path: PathBuf, source: reader::Error },
-    #[error("etcd's database has no valid store: {0}. {DAMAGE_REMEDY}")]
+    #[error("etcd's database does not contain a valid key-value store: {0}. {DAMAGE_REMEDY}")]
     Content(#[from] SnapshotError),
     #[error(
-        "entry {index} of etcd's log is not in its database yet, and {why}. Start etcd again on \
-         all members, disarm any alarm, write a key, stop etcd with SIGTERM, and repeat the \
-         migration"
+        "cannot import etcd's data: entry {index} of etcd's log is not in its database yet, and \
+         {why}. Start etcd again on all members, disarm any alarm, write a key, stop etcd with \
+         SIGTERM, and repeat the migration"
     )]
     Uncertain { index: u64, why: &'static str },
     #[error(
-        "etcd has the alarm CORRUPT: its members hold different data. Start etcd again, replace \
-         the member that `etcdctl alarm list` names, disarm the alarm, and repeat the migration"
+        "etcd's CORRUPT alarm is active: its members hold different data. Start etcd again, \
+         replace the member that `etcdctl alarm list` names, disarm the alarm, and repeat the \
+         migration"
     )]
     Corrupt,
 }

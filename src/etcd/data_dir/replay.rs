@@ -56,7 +56,8 @@ impl Replay {
             (Some(kv::Error::Compacted | kv::Error::FutureRevision), Command::Txn(txn)) => self
                 .expect_no_change(
                     txn,
-                    "etcd's members differ on whether a failed read aborts this transaction",
+                    "the entry is a transaction with a failed read, which only some etcd members \
+                     abort",
                 ),
             (
                 Some(kv::Error::InvalidAuthManagement),
@@ -79,7 +80,8 @@ impl Replay {
                 Err("the entry is a transaction that etcd accepts but raft-node rejects")
             }
             Err(kv::Error::Compacted) if is_txn && self.history == History::Compacted => {
-                Err("the request reads history that is not imported")
+                Err("the entry is a transaction that reads an old revision, which the import does \
+                     not keep")
             }
             outcome => Ok(outcome.err()),
         }
@@ -147,7 +149,9 @@ impl Replay {
             Body::UserChangePassword(change)
                 if change.password.is_empty() && change.hashed_password.is_empty() =>
             {
-                return Err("only some releases of etcd accept the empty password that it sets");
+                return Err(
+                    "the entry sets an empty password, which only some releases of etcd accept",
+                );
             }
             body if permits(Access::Administration) => match administration(body) {
                 Some(request) if may_list_twice(store.auth(), &request, self.repeats_a_range) => {

@@ -94,8 +94,10 @@ fn data_dir(translation: &mut Translation, volume: &Path) {
         translation.unset("data-dir");
         translation.default_to("data-dir", &shown, LABEL);
     } else {
-        let reason =
-            format!("that directory has no data, but {shown} does. Use {shown}, or move it away");
+        let reason = format!(
+            "the given data directory has no data, but {shown} does. Use {shown}, or move it \
+             away"
+        );
         translation.refuse("data-dir", &reason);
     }
 }

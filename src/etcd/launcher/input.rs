@@ -27,7 +27,9 @@ pub(super) enum Command {
 /// Parses the arguments like Go's `flag` package: a flag has one or two dashes, a switch takes a
 /// value only after `=`, and the last occurrence of a repeated flag wins.
 pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settings), String> {
-    let text = |word: &OsString| word.clone().into_string().map_err(|_| "an argument is not UTF-8");
+    let text = |word: &OsString| {
+        word.clone().into_string().map_err(|_| "a command-line argument is not valid UTF-8")
+    };
     let mut words =
         arguments.iter().map(text).collect::<Result<Vec<_>, _>>()?.into_iter().peekable();
     let mut command = Command::Run;
@@ -78,9 +80,11 @@ pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settin
 fn positional(word: &str) -> String {
     match word {
         "gateway" | "grpc-proxy" => {
-            format!("there is no `etcd {word}`: use etcd's own binary for that command")
+            format!("`etcd {word}` is not supported: use etcd's own binary for that command")
         }
-        "true" | "false" => format!("{word:?} is not a flag: a switch is set as --flag={word}"),
+        "true" | "false" => {
+            format!("{word:?} is not a flag: write a boolean flag as --flag={word}")
+        }
         _ => format!("{word:?} is not a flag; --help lists the flags"),
     }
 }

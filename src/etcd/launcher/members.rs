@@ -63,8 +63,10 @@ pub(super) fn translate(
             " lacks this member, so the member list in the data directory is used",
         );
     } else if is_unlisted {
-        translation
-            .refuse(INITIAL_CLUSTER, &format!("it lacks this member, whose --name is {name:?}"));
+        translation.refuse(
+            INITIAL_CLUSTER,
+            &format!("the list does not include this member, whose --name is {name:?}"),
+        );
     }
 
     let is_existing = translation.parse("initial-cluster-state", |state| match state {

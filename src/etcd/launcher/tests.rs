@@ -258,7 +258,7 @@ fn launcher_errors_name_the_refused_setting_and_the_reason() {
         ("--data-dri=x", "did you mean --data-dir?"),
         ("--name", "--name needs a value"),
         ("--pre-vote false", "--flag=false"),
-        ("grpc-proxy start", "there is no `etcd grpc-proxy`"),
+        ("grpc-proxy start", "`etcd grpc-proxy` is not supported"),
         ("ETCD_PROXY=on", "ETCD_PROXY is refused"),
         ("--discovery-srv example.org", "--discovery-srv is refused"),
         ("--listen-peer-urls=unix://a:0 --initial-cluster=b=unix://b:0", "unix sockets"),
@@ -266,7 +266,7 @@ fn launcher_errors_name_the_refused_setting_and_the_reason() {
         ("--election-timeout=1s", "--election-timeout=\"1s\": expected a whole number"),
         ("--initial-cluster-state=existing", "names no other to join"),
         ("--initial-cluster-state=old", "new or existing"),
-        (format!("--name d {THREE}").as_str(), "it lacks this member"),
+        (format!("--name d {THREE}").as_str(), "does not include this member"),
         ("--auth-token=other", "(from --auth-token)"),
         (https, "RAFT_TLS_CERT_FILE to be set too"),
         (

@@ -189,7 +189,10 @@ impl Translation {
         let Some(given) = self.parse(flag, parse).filter(|given| *given > 0) else { return };
         let value = given.clamp(min, max);
         if value != given {
-            self.warn(flag, &format!(" is beyond the range of {variable}: {value} is used"));
+            self.warn(
+                flag,
+                &format!(" is outside the range of {variable}, so {value} is used instead"),
+            );
         }
         self.set(variable, value.to_string());
     }

@@ -85,12 +85,12 @@ impl Loader<'_> {
     fn entries(&mut self, depth: usize) -> Result<Entries, String> {
         let mut entries = Entries::new();
         while let Some(key) = self.node(depth)? {
-            let value = self.node(depth)?.ok_or("a key has no value")?;
+            let value = self.node(depth)?.ok_or("a YAML key has no value")?;
             match &*key {
                 Node::Plain(key) if key == "<<" => merge(&mut entries, &value)?,
                 Node::Plain(key) | Node::Quoted(key) => drop(entries.insert(key.clone(), value)),
                 Node::Null | Node::List(_) | Node::Map(_) => {
-                    return Err("a key is not a string".into());
+                    return Err("a YAML key is not a string".into());
                 }
             }
         }

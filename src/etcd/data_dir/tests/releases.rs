@@ -58,8 +58,8 @@ fn crashed_after_snapshot(records: usize) -> Fixture {
         Ok(())
     };
     wal::read_segment(&bytes, &mut None, true, &mut visit).expect("is whole");
-    // `marks` counts from 1 but is a valid index here: the visitor skips the segment's first
-    // record, which only seeds the checksum.
+    // Truncate the segment `records` records after its last snapshot record. `marks` holds the
+    // zero-based indexes of the snapshot records: record 0, the checksum seed, is not visited.
     let end = wal::record_ends(&bytes)[marks.last().expect("a snapshot") + records];
     fs::write(fixture.path(SEGMENT), &bytes[..end]).expect("writes");
     fixture
