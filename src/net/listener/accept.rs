@@ -230,7 +230,10 @@ impl<I> Incoming<I> {
         }
         self.connections.counts().held_back.inc();
         if self.logged.admit((), Instant::now()).is_some() {
-            warn!(per_s = self.limits.rate.per_s, "rate limit hit: delaying new connections");
+            warn!(
+                per_s = self.limits.rate.per_s,
+                "connection rate limit reached: delaying new connections"
+            );
         }
         self.pause = Some(Box::pin(tokio::time::sleep(wait)));
     }
@@ -264,7 +267,7 @@ impl<I> Incoming<I> {
                 Err(error) => {
                     self.connections.counts().failed.inc();
                     if self.logged.admit((), Instant::now()).is_some() {
-                        warn!(%error, "connections cannot be accepted: retrying");
+                        warn!(%error, "could not accept a connection; retrying");
                     }
                     self.connections.shrink();
                     self.pause = Some(Box::pin(tokio::time::sleep(PAUSE)));

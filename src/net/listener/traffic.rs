@@ -122,7 +122,7 @@ impl Traffic {
             Close::Shed => counts.shed.inc(),
             Close::ProtocolError => counts.protocol_errors.inc(),
         };
-        shared.log.warn(shared.sender, "a connection is closed", Some(why.to_string()));
+        shared.log.warn(shared.sender, "closed a connection", Some(why.to_string()));
     }
 
     /// Counts and logs the `error` with which hyper or h2 closed a connection. I/O errors are

@@ -102,7 +102,11 @@ pub(crate) fn system_config(pair: Option<(&Path, &Path)>) -> Result<Arc<ClientCo
     let mut certificates = rustls_native_certs::load_native_certs().certs;
     certificates.retain(|certificate| Trust::new(vec![certificate.clone()]).is_ok());
     if certificates.is_empty() {
-        return Err("this system trusts no CA: name the members' CA with --cacert".to_owned());
+        return Err(
+            "the system's trust store has no usable CA certificate: pass the members' CA file \
+             with --cacert"
+                .to_owned(),
+        );
     }
     let trust = Trust::new(certificates).expect("each certificate was accepted alone");
     tool_config(Servers::Trusted(Arc::new(trust)), pair)

@@ -198,14 +198,15 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Chain, String> {
         );
     }
     for (number, certificate) in (1..).zip(&found) {
-        x509::parse(certificate).map_err(|flaw| format!("its certificate {number} {flaw}"))?;
+        x509::parse(certificate)
+            .map_err(|flaw| format!("certificate {number} in the file {flaw}"))?;
     }
     Ok(found)
 }
 
 /// Trusts the certificates in `pem`.
 pub(super) fn trust(pem: &[u8]) -> Result<Trust, String> {
-    Trust::new(certificates(pem)?).map_err(|flaw| format!("one of its certificates {flaw}"))
+    Trust::new(certificates(pem)?).map_err(|flaw| format!("a certificate in the file {flaw}"))
 }
 
 /// Pairs `chain` with `key`. None if the key does not match the first certificate.

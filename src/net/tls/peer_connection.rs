@@ -116,7 +116,7 @@ impl Drop for MemberStream {
 /// The caller's certificate is not valid for the member id that it claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the caller's certificate does not speak for node {member}: it is not valid for \
+    "the caller's certificate does not identify node {member}: it is not valid for \
      {member}.{MEMBER_DOMAIN} (RAFT_PEER_TLS_IDENTITY=host also accepts that node's host name)"
 )]
 pub struct Impostor {

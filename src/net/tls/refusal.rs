@@ -37,7 +37,7 @@ pub(super) enum Flaw {
     Revoked,
     #[error("is not signed by a CA in the CA file, or an intermediate certificate is missing")]
     UnknownIssuer,
-    #[error("is no CA: only a certificate with CA:TRUE and keyCertSign may sign others")]
+    #[error("is not a CA: only a certificate with CA:TRUE and keyCertSign may sign others")]
     NoCa,
     #[error("has a path length limit (pathlen) that the certificate chain exceeds")]
     PathTooLong,
@@ -106,13 +106,14 @@ pub fn explain(error: &io::Error) -> String {
             CertificateError::Revoked => Refusal::Leaf(Flaw::Revoked).to_string(),
             CertificateError::UnknownIssuer => Refusal::Leaf(Flaw::UnknownIssuer).to_string(),
             CertificateError::NotValidForNameContext { expected, .. } => format!(
-                "the certificate is not valid for {}: add that to its subject alternative names",
+                "the certificate is not valid for {}: add that name to its subject alternative \
+                 names",
                 expected.to_str()
             ),
             _ => "the handshake signature does not match the certificate's key".to_owned(),
         },
         Error::NoCertificatesPresented => {
-            "the other side must authenticate, but it shows no certificate".to_owned()
+            "the other side sent no certificate, but one is required".to_owned()
         }
         Error::AlertReceived(alert) => of_alert(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
@@ -150,7 +151,7 @@ impl HandshakeError {
 
 fn of_alert(alert: Alert) -> String {
     let why = match alert {
-        Alert::UnknownCA => "it does not trust the CA",
+        Alert::UnknownCA => "the issuing CA is not trusted",
         Alert::CertificateExpired => "the certificate has expired, or is not valid yet",
         Alert::CertificateRevoked => "the certificate is revoked",
         Alert::CertificateRequired => "a certificate is required, but none was sent",

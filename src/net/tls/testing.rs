@@ -47,7 +47,8 @@ impl Authority {
         self.issue_between(name, hosts, 2000, year)
     }
 
-    /// Like `issue`, but valid from the start of one year to the start of another.
+    /// Issues a certificate for `name` and `hosts` that is valid from 1 January of the year `from`
+    /// to 1 January of the year `until`.
     pub fn issue_between(&self, name: &str, hosts: &[&str], from: i32, until: i32) -> Pair {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("host names");

@@ -123,7 +123,7 @@ async fn only_valid_and_allowed_certificates_are_accepted() {
     let other = Authority::new("authority").issue("alice", &["client"]);
     let ca = &fixture.authority;
     for (pair, why) in [
-        (None, "shows no certificate"),
+        (None, "sent no certificate"),
         (Some(revoked), "revoked"),
         (Some(other), "not signed by a CA"),
         (Some(ca.issue_until("alice", &["client"], 2001)), "expired"),

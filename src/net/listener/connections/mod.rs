@@ -208,7 +208,7 @@ impl Connections {
                 table.logged = Some(Instant::now());
                 warn!(
                     port = self.log.port,
-                    max, "the port is full: new connections take the place of idle ones"
+                    max, "the port is at its connection limit: new connections replace idle ones"
                 );
             }
             if waits {

@@ -24,8 +24,8 @@ pub(crate) enum ListError {
     #[error("the revocation list of {0:?} {flaw}", flaw = Flaw::Signature)]
     Signature(String),
     #[error(
-        "the list of {0:?} is signed by no CA in the CA file: add its CA to that file, even if it \
-         is an intermediate CA, or remove the list"
+        "the revocation list issued by {0:?} is not signed by any CA in the CA file: add its CA \
+         to that file, even if it is an intermediate CA, or remove the list"
     )]
     UnknownIssuer(String),
 }
