@@ -265,7 +265,7 @@ fn initialise<D: Disk>(
             None => snapshot::parse_file_name(name).is_none(),
         };
         if !unformed {
-            let what = format!("the identity is missing, but the data file {name} exists");
+            let what = format!("the identity file is missing, but the data file {name} exists");
             return Err(Error::corrupt(disk.path(identity_file::FILE), 0, what));
         }
     }

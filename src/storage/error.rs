@@ -55,7 +55,7 @@ pub enum Error {
         supported: u32,
     },
     /// The directory belongs to another member or another cluster.
-    #[error("{} belongs to {found}, this member is {expected}", path.display())]
+    #[error("{} belongs to {found}, but this member is {expected}", path.display())]
     ForeignDirectory {
         /// The file that records the other owner: the identity file, a segment or a snapshot.
         path: PathBuf,

@@ -226,7 +226,9 @@ impl SegmentReport {
                 self.previous_end_bytes = start.previous_end_bytes;
                 self.state = Some(LogState::of_start(start));
                 if start.segment_bytes != self.file_bytes {
-                    return Err("the file's length has changed");
+                    return Err(
+                        "the segment file's length has changed since the segment was started",
+                    );
                 }
                 return Ok(());
             }
@@ -363,7 +365,7 @@ fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
             let path = disk.path(&segment::name(after));
             found.push(Error::corrupt(path, 0, "the segment is missing"));
         } else if !pair[1].follows(pair[0]) {
-            let what = "the segment does not continue the one before";
+            let what = "the segment does not continue the previous segment";
             found.push(Error::corrupt(disk.path(&pair[1].name), 0, what));
         }
     }
@@ -374,7 +376,11 @@ fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
     // Report a missing identity file only if the term is above 0. The first start creates the log
     // before that file, but raises the term only afterwards.
     if report.identity.is_none() && report.damages.is_empty() && log.hard_state.term.0 > 0 {
-        found.push(Error::corrupt(disk.path(identity_file::FILE), 0, "the identity is missing"));
+        found.push(Error::corrupt(
+            disk.path(identity_file::FILE),
+            0,
+            "the identity file is missing",
+        ));
     }
     let name = snapshot::file_name(log.base.last);
     let has_base = report.snapshots.iter().any(|snapshot| snapshot.name == name);

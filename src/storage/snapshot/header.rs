@@ -45,7 +45,7 @@ pub(super) fn read(
     let bytes = u32::from_le_bytes(header[12..16].try_into().expect("four bytes")) as usize;
     let plausible = (FIXED_BYTES..=HEADER_BYTES_MAX).contains(&bytes) && bytes as u64 <= file_bytes;
     if count < PREFIX_BYTES || header[4..8] != MAGIC || !plausible {
-        return Err(damaged("this is not a snapshot"));
+        return Err(damaged("the file has no valid snapshot header"));
     }
     header.resize(bytes, 0);
     let count = file.read_at(&mut header, 0).context("read", || path.to_path_buf())?;

@@ -226,14 +226,14 @@ fn records_copied_from_a_diverged_log_are_detected_as_damage() {
     let foreign = histories[0].content(first).unwrap();
     let mixed = histories[1].fork();
     mixed.rot(first, |content| content.clone_from(&foreign));
-    assert_corrupt(&mixed, "wal-0000000002", "does not continue the one before");
+    assert_corrupt(&mixed, "wal-0000000002", "does not continue the previous");
 
     let mixed = histories[1].fork();
     let last = newest(&mixed);
     let foreign = histories[0].content(&last).unwrap();
     let (at, _) = groups(&foreign).last().unwrap();
     mixed.rot(&last, |content| content[at..].copy_from_slice(&foreign[at..]));
-    assert_corrupt(&mixed, &last, "does not continue the one before");
+    assert_corrupt(&mixed, &last, "does not continue the previous");
 }
 
 #[test]
@@ -265,11 +265,11 @@ fn storage_detects_a_file_that_is_missing_or_belongs_to_another_member() {
     let swapped = disk.fork();
     let other = disk.content(newest).unwrap();
     swapped.rot(&segments[0], |content| content.clone_from(&other));
-    assert_corrupt(&swapped, &segments[0], "found a misplaced group of segment");
+    assert_corrupt(&swapped, &segments[0], "found a misplaced record group");
 
     let short = disk.fork();
     short.rot(newest, |content| content.truncate(1024));
-    assert_corrupt(&short, newest, "the file was");
+    assert_corrupt(&short, newest, "length has changed");
 }
 
 /// A blank newest segment is normal after a crash. If its predecessor is missing too, the log must
@@ -288,7 +288,7 @@ fn wal_detects_a_missing_segment_even_if_the_following_segment_is_blank() {
     let [.., _, lost, blank] = &segments[..] else { panic!("too few segments: {segments:?}") };
     disk.lose_file(lost);
     disk.rot(blank, |content| content.fill(0));
-    assert_corrupt(&disk, blank, "the one before is gone");
+    assert_corrupt(&disk, blank, "the previous segment is missing");
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn zeroed_start_of_the_newest_segment_is_detected() {
     blank.rot(&last, |content| content[..512].fill(0));
     // Expect damage rather than a torn write: later records show that the zeroed bytes had been
     // synced.
-    assert_corrupt(&blank, &last, "more was durable");
+    assert_corrupt(&blank, &last, "had been synced beyond");
 }
 
 #[test]

@@ -281,7 +281,10 @@ fn find_active<D: Disk>(disk: &D, newest: u64, numbers: &[u64]) -> Result<(u64, 
             mark(Mark::UnbegunSegment);
             Ok((before, vec![newest]))
         }
-        None => Err(reader.corrupt(0, "the newest segment is blank and the one before is gone")),
+        None => {
+            Err(reader
+                .corrupt(0, "the newest segment is blank and the previous segment is missing"))
+        }
     }
 }
 
@@ -342,7 +345,7 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
     }
     if start.segment_bytes != reader.file_bytes() {
         let what = format!(
-            "the length has changed: the file was {} bytes long when the segment began",
+            "the segment file's length has changed: it was {} bytes when the segment was started",
             start.segment_bytes
         );
         return Err(reader.corrupt(reader.file_bytes(), what));
@@ -378,7 +381,9 @@ impl<V> Replay<V> {
             return Err(reader.corrupt(0, "the segment has no start record").into());
         };
         if previous.is_some_and(|previous| previous.previous != first.header.place.previous) {
-            return Err(reader.corrupt(0, "the segment does not continue the one before").into());
+            return Err(reader
+                .corrupt(0, "the segment does not continue the previous segment")
+                .into());
         }
         // A segment's start record may have a higher commit index than the previous segment ended
         // with. The reason is that a change of the commit index alone is not written to the log.

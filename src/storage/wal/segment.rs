@@ -236,7 +236,8 @@ impl<D: Disk> GroupReader<D> {
                 mutate!(MarkerIgnored => let proves_more = false);
                 if proves_more {
                     let what = format!(
-                        "synced data is lost: the record at byte {at} proves that more was durable"
+                        "synced data is lost: the record at byte {at} shows that the log had been \
+                         synced beyond the damaged position"
                     );
                     return Err(self.corrupt(end, what));
                 }
@@ -283,10 +284,10 @@ impl<D: Disk> GroupReader<D> {
 
 fn displaced(found: Place, expected: Place) -> String {
     if (found.segment, found.offset_bytes) == (expected.segment, expected.offset_bytes) {
-        return "a record group does not continue the one before it".to_owned();
+        return "a record group does not continue the previous group".to_owned();
     }
     format!(
-        "found a misplaced group of segment {}; these records belong at byte {} there",
+        "found a misplaced record group, which belongs in segment {} at byte {}",
         found.segment, found.offset_bytes
     )
 }
