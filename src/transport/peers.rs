@@ -147,7 +147,7 @@ impl Peers {
                 peer = to.get(),
                 size,
                 max = self.config.frame_bytes_max,
-                "message too large to send"
+                "dropped a Raft message that is too large to send"
             );
             counters.oversized.add();
             return;

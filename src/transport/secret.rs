@@ -151,7 +151,7 @@ fn refusal(
     refusals: &Mutex<LogLimit<Option<IpAddr>>>,
 ) -> Response<axum::body::Body> {
     let why = match request.headers().get(HEADER) {
-        Some(_) => "the caller sent another secret than in RAFT_PEER_SECRET_FILE of this member",
+        Some(_) => "the caller's secret does not match this member's RAFT_PEER_SECRET_FILE",
         None => "the caller sent no secret, but this member requires one (RAFT_PEER_SECRET_FILE)",
     };
     let connection = request.extensions().get::<PeerConnection>();

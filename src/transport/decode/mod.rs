@@ -42,7 +42,10 @@ pub enum Error {
     },
     /// The sender uses the id of a cluster that started without data, but this cluster started with
     /// data.
-    #[error("the cluster of node {me} started with existing data, so it has another cluster id")]
+    #[error(
+        "the cluster of node {me} started with existing data, so its cluster id differs from the \
+         caller's"
+    )]
     ClusterHasData {
         /// This member.
         me: NodeId,
@@ -103,7 +106,7 @@ pub enum Error {
     #[error(transparent)]
     Certificate(#[from] Impostor),
     /// The frame is for another node: the sender has a wrong address.
-    #[error("frame is for node {to}, this is node {me}")]
+    #[error("the frame is addressed to node {to}, but this is node {me}")]
     Misaddressed {
         /// The node that the frame is for.
         to: u64,
@@ -140,7 +143,7 @@ pub enum Error {
         max: usize,
     },
     /// Items are out of order.
-    #[error("{what} {found} follows {before}")]
+    #[error("the frame's items are out of order: {what} {found} follows {before}")]
     Disorder {
         /// The name of the items.
         what: &'static str,

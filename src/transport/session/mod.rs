@@ -408,8 +408,8 @@ impl<I: Inbox> Outbound<I> {
         if !carried {
             return;
         }
-        // Report the loss only if the same control connection is still open after the grace period.
-        // Otherwise the control lane handles it.
+        // Wait for `BULK_GRACE` to see whether the control connection breaks too. If it does, its
+        // own task reports the peer as lost. If it stays open, report the peer as lost here.
         let epoch = self.peer.epoch.load(Ordering::Relaxed);
         tokio::time::sleep(BULK_GRACE).await;
         if self.peer.is_connected() && self.peer.epoch.load(Ordering::Relaxed) == epoch {

@@ -75,7 +75,7 @@ fn frames_of_other_clusters_and_of_removed_members_are_refused() {
     assert_eq!(removed.message(), "node 7 was removed from the cluster");
     let misaddressed = refusal(vec![hello(CLUSTER, 2, 3)]);
     assert_eq!(misaddressed.code(), Code::FailedPrecondition);
-    assert_eq!(misaddressed.message(), "frame is for node 3, this is node 1");
+    assert_eq!(misaddressed.message(), "the frame is addressed to node 3, but this is node 1");
 
     let mut without_body = hello(CLUSTER, 2, 1);
     without_body.body = None;
