@@ -18,7 +18,7 @@ use crate::start::{Identity, StartError};
 use crate::storage;
 
 /// The instruction for the operator if a later release wrote the data.
-const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
+const LATER_RELEASE: &str = "Start the release that wrote the data, or a later one";
 
 /// The member's settings that are needed to tell the operator how to fix an error.
 #[derive(Clone, Debug)]
@@ -118,7 +118,7 @@ impl Remedies {
         if self.others.is_empty() {
             return Cause::Damaged(Damage::default()).remedy(&self.config).render(&self.config);
         }
-        "Start the member again: the others rebuild it, if they make a quorum".to_owned()
+        "Start the member again: the others rebuild it, provided that they form a quorum".to_owned()
     }
 }
 
@@ -162,7 +162,7 @@ mod tests {
         let version = storage::Error::Version { path: path(), found: 9, supported: 1 };
         let table = [
             (corrupt, "the others rebuild it"),
-            (version, "the release that wrote it"),
+            (version, "the release that wrote the data"),
             (foreign, "RAFT_CLUSTER_TOKEN"),
             (storage::Error::Locked { path: path() }, "RAFT_DATA_DIR of its own"),
             (storage::Error::Poisoned { path: path() }, "start the member again"),
@@ -191,7 +191,10 @@ mod tests {
         };
         let (code, text) = code_and_text(DecodeError::Version(9).into());
         assert_eq!(code, exit::DISK);
-        assert!(text.contains("the release that wrote it") && !text.contains("move"), "{text}");
+        assert!(
+            text.contains("the release that wrote the data") && !text.contains("move"),
+            "{text}"
+        );
         let (code, text) = code_and_text(SnapshotError::Invalid("no keys"));
         assert_eq!(code, exit::BUG, "an undamaged but invalid snapshot is a bug");
         assert!(text.contains("RAFT_RESTORE"), "{text}");

@@ -87,9 +87,9 @@ impl RoundTrips {
                 warn!(
                     peer = peer.get(),
                     round_trip_ms = round_trip.as_millis() as u64,
-                    "the round trip to a peer comes near the election timeout; set \
+                    "the round trip to a peer is close to the election timeout; set \
                      RAFT_ELECTION_TIMEOUT_MIN_MS to {least_ms} or more and \
-                     RAFT_ELECTION_TIMEOUT_MAX_MS to twice that, at all members"
+                     RAFT_ELECTION_TIMEOUT_MAX_MS to twice that, on all members"
                 );
             }
             Some(Change::ShortAgain) => {

@@ -146,7 +146,9 @@ fn transfer_leadership(handle: &Handle, deadline: Instant) {
         match timeout_at(deadline.into(), handle.begin_stop()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
-            Err(_) => return warn!("could not transfer leadership: the event loop hangs"),
+            Err(_) => {
+                return warn!("could not transfer leadership: the event loop is not responding");
+            }
         }
         let stepped_down = status
             .wait_for(|status| status.shutting_down && (alone || status.role != Role::Leader));
@@ -154,7 +156,9 @@ fn transfer_leadership(handle: &Handle, deadline: Instant) {
             Ok(_) if alone => return,
             Ok(_) => {}
             Err(_) => {
-                return warn!("could not transfer leadership in time: no voter took it");
+                return warn!(
+                    "could not transfer leadership in time: no other voter became leader"
+                );
             }
         }
         if led {
@@ -182,10 +186,14 @@ fn describe_leadership(led: bool, leader: Option<NodeId>) -> Result<String, Stri
         (true, Some(next)) => Ok(format!("leadership transferred to member {next}")),
         (false, Some(leader)) => Ok(format!("member {leader} leads: no leadership to transfer")),
         (true, None) => {
-            Err("this member stepped down, but knows no new leader; is there a quorum?".to_owned())
+            Err("this member stepped down, but knows of no new leader; check that the cluster \
+                 has a quorum"
+                .to_owned())
         }
         (false, None) => {
-            Err("this member stops without knowing a leader; is there a quorum?".to_owned())
+            Err("this member is stopping and knows of no leader; check that the cluster has a \
+                 quorum"
+                .to_owned())
         }
     }
 }
@@ -246,7 +254,7 @@ mod tests {
         assert_eq!(message(false, two), "member 2 leads: no leadership to transfer");
         for led in [true, false] {
             assert!(describe_leadership(led, None).is_err(), "a stop without a leader must warn");
-            assert!(message(led, None).contains("is there a quorum?"));
+            assert!(message(led, None).contains("cluster has a quorum"));
         }
     }
 }

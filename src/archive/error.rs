@@ -66,9 +66,9 @@ pub enum Error {
     /// The member would upload plain text, because it lacks the key of an encrypted history. The
     /// fields are the history's name and the key id.
     #[error(
-        "history {0} is encrypted with the key {1:08x}, so this member uploads no plain text: set \
-         RAFT_ARCHIVE_KEY_FILE to a file with that key. To end the encryption, put the line `none` \
-         before the key"
+        "history {0} is encrypted with the key {1:08x}, which this member lacks, so uploads are \
+         suspended: set RAFT_ARCHIVE_KEY_FILE to a file with that key. To end the encryption, put \
+         the line `none` before the key"
     )]
     Encrypted(String, u32),
     /// The newest object uses this encryption key id, which is not among this member's keys.
@@ -86,8 +86,8 @@ pub enum Error {
     Shared(String),
     /// The data exceed this many bytes.
     #[error(
-        "the data and their history exceed {}, which is all that fits the memory limit. Give the \
-         process as much memory as a member of the archived cluster had",
+        "the archived data and its history exceed {}, the most that the memory limit allows. \
+         Give the process as much memory as a member of the archived cluster had",
         ByteSize(*.0)
     )]
     TooLarge(u64),

@@ -212,7 +212,7 @@ impl<B: Bucket> Archive<B> {
     pub(super) async fn read(&self, history: History, name: Name) -> Result<Bytes, Error> {
         let path = name.path(history);
         if name.size_bytes > envelope::BYTES_MAX {
-            return Err(Error::Damaged(path, "its size exceeds the limit for archive objects"));
+            return Err(Error::Damaged(path, "the size exceeds the limit for archive objects"));
         }
         envelope::open(history, name, self.bucket.get(&path).await?, &self.keys)
     }
@@ -222,7 +222,7 @@ impl<B: Bucket> Archive<B> {
         Segment::decode(self.read(history, name).await?)
             .filter(|segment| segment.end() == end && segment.records.len() == count as usize)
             .ok_or_else(|| {
-                Error::Damaged(name.path(history), "its content does not match its name")
+                Error::Damaged(name.path(history), "the content does not match the object's name")
             })
     }
 }

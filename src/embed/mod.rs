@@ -95,7 +95,10 @@ pub enum Error {
         why: String,
     },
     /// The running members have no leader.
-    #[error("no leader within {LEADER_TIMEOUT:?}: does a majority of the members run?")]
+    #[error(
+        "the cluster elected no leader within {LEADER_TIMEOUT:?}: check that a majority of the \
+         members is running"
+    )]
     NoLeader,
     /// [`Cluster::isolate`] is unavailable, because the caller has set member ids or peer
     /// addresses.

@@ -40,7 +40,9 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
 pub(crate) fn payload(mut bytes: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let head = Head::read(&bytes).ok_or_else(|| Status::internal("Missing request message."))?;
     if head.is_compressed {
-        return Err(Status::internal("the message is compressed, and no grpc-encoding says how"));
+        return Err(Status::internal(
+            "the message is compressed, but no grpc-encoding header names the algorithm",
+        ));
     }
     check_length(head.length, bytes_max)?;
     if bytes.len() < HEAD_BYTES + head.length {
@@ -110,7 +112,10 @@ mod tests {
             (&b""[..], "Missing request message."),
             (b"\0\0\0", "Missing request message."),
             (b"\0\0\0\0\x03ab", "the request message is truncated"),
-            (b"\x01\0\0\0\x03abc", "the message is compressed, and no grpc-encoding says how"),
+            (
+                b"\x01\0\0\0\x03abc",
+                "the message is compressed, but no grpc-encoding header names the algorithm",
+            ),
             (b"\0\0\0\0\x04abcd", "grpc: received message larger than max (4 vs. 3)"),
         ] {
             assert_eq!(payload(Bytes::from_static(bytes), 3).expect_err(why).message(), why);

@@ -179,7 +179,9 @@ impl Check {
 
 fn applies(server: &Server) -> Result<(), String> {
     match server.handle().status().halted_before {
-        Some(index) => Err(format!("entry {index} is not understood: start a later release")),
+        Some(index) => {
+            Err(format!("log entry {index} is not understood by this release: upgrade this member"))
+        }
         None => Ok(()),
     }
 }

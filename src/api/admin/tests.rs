@@ -156,7 +156,8 @@ async fn without_a_leader_a_member_is_alive_and_not_ready() {
 async fn member_halted_by_an_unsupported_log_entry_is_alive_but_not_ready() {
     let routes = routes(|status| status.halted_before = Some(Index(7)));
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"), "a restart would not help");
-    let failed = "[-]apply failed: entry 7 is not understood: start a later release\n\n";
+    let failed =
+        "[-]apply failed: log entry 7 is not understood by this release: upgrade this member\n\n";
     assert_eq!(get(&routes, "/readyz/apply").await, unavailable(failed));
     let (status, body) = get(&routes, "/health?serializable=true").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);

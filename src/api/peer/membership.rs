@@ -66,15 +66,16 @@ fn status_of(error: NotRegistered) -> Status {
         }
         NotRegistered::OtherCluster => {
             return Status::unavailable(
-                "the node cannot rejoin: its data are of another cluster, and may be the only copy",
+                "the node cannot rejoin: its data belongs to another cluster, and may be the \
+                 only copy",
             );
         }
         NotRegistered::MembersEmptied(ids) => {
             let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
             return Status::unavailable(format!(
-                "members {} have lost their data since this node met them, so the data \
-                 directory of this node may hold the only copy. Copy the directory if its data \
-                 may be needed. Then empty it, so that the node can rejoin",
+                "members {} have lost their data since this node first saw them, so the \
+                 data directory of this node may hold the only copy. Copy the directory if its \
+                 data may be needed. Then empty it, so that the node can rejoin",
                 ids.join(", ")
             ));
         }
@@ -110,8 +111,9 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
     match error {
         NotRegistered::IdInUse { id, address } => {
             let mut status = Status::unavailable(format!(
-                "node {id} is the member at {address}: set RAFT_PEER_ADVERTISE to that address if \
-                 this machine is node {id}. Otherwise give this machine an id that was never used"
+                "cannot rejoin from a different address: node {id} is the member at {address}; \
+                 set RAFT_PEER_ADVERTISE to that address if this machine is node {id}. Otherwise \
+                 give this machine an id that was never used"
             ));
             status.metadata_mut().insert(ID_TO_USE_KEY, id.get().into());
             status

@@ -126,7 +126,8 @@ pub(super) fn check_plain<B>(
     if contains(hosts, host(request).as_ref().map_or("", Authority::host).as_bytes()) {
         return Ok(());
     }
-    let why = "HTTP without TLS may not use this host name; add it to RAFT_PLAIN_HTTP_HOSTS\n";
+    let why =
+        "this host name is not allowed for HTTP without TLS; add it to RAFT_PLAIN_HTTP_HOSTS\n";
     Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, why)))
 }
 

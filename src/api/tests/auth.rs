@@ -448,7 +448,7 @@ async fn token_is_invalid_after_user_deletion_password_change_or_auth_disable() 
 
 /// Guards against etcd's vulnerabilities GHSA-q8m4-xhhv-38mg and CVE-2023-32082.
 #[tokio::test]
-async fn lease_keys_require_read_permission() {
+async fn lease_calls_are_denied_without_permission_for_the_attached_keys() {
     let node = member(true).await;
     with_users(&node).await;
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 60 };

@@ -109,7 +109,10 @@ impl Prepared {
                     asked = flush_asked => asked,
                 };
                 if asked.is_ok() && timeout(FLUSH_TIMEOUT, uploader.flush()).await != Ok(Ok(())) {
-                    warn!("the last writes are not archived yet: the next leader uploads them");
+                    warn!(
+                        "could not archive the last writes before stopping; the next leader will \
+                         upload them"
+                    );
                 }
             });
             drop(done);
@@ -161,9 +164,9 @@ fn check_directory(path: &Path, data_dir: &Path) -> Result<(), String> {
     match path_problem(path, is_new, data_dir, |path| Some(path.metadata().ok()?.dev())) {
         Some(PathProblem::Url) if !path.is_dir() => {
             return Err(format!(
-                "this would be the local directory {directory}. For a bucket, write \
-                 s3://BUCKET/PREFIX, and name the server in AWS_ENDPOINT_URL. For a directory, \
-                 begin with / or ./"
+                "the value looks like a mistyped URL, and would be treated as the local \
+                 directory {directory}. For a bucket, write s3://BUCKET/PREFIX, and name the \
+                 server in AWS_ENDPOINT_URL. For a directory, begin with / or ./"
             ));
         }
         Some(PathProblem::Url | PathProblem::Relative) => warn!(
@@ -173,8 +176,9 @@ fn check_directory(path: &Path, data_dir: &Path) -> Result<(), String> {
         ),
         Some(PathProblem::OwnDisk) => warn!(
             %directory,
-            "a new archive begins on this machine's own disk, and would be lost with that disk. If \
-             the directory should be on another file system, mount that file system"
+            "a new archive is being created on this machine's own disk, and would be lost with \
+             that disk. If the directory should be on another file system, mount that file \
+             system"
         ),
         None => {}
     }

@@ -76,7 +76,7 @@ pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, Sys
             let Some(free_bytes) = usable_bytes(limit_bytes).checked_sub(used_bytes) else {
                 let planned_bytes = MemoryLimit::planned_bytes(files_bytes.max(used_bytes));
                 return error!(
-                    "the data hardly fit into the memory limit of {}, and the system may kill \
+                    "the data barely fits into the memory limit of {}, and the system may kill \
                      this member: loading has taken {} so far, and the data directory has {}. \
                      Nothing is lost. Give the member about {} of memory, or what it had before. \
                      To lower the limit, first delete keys and compact. If the cluster has shrunk \
@@ -192,8 +192,8 @@ impl Guard {
             memory_limit_bytes = self.limit_bytes,
             data_bytes = level.sizes.used,
             quota_bytes = level.quota_bytes,
-            "memory is nearly full. If the system kills this member, the data do not fit: give it \
-             at least the other members' memory limit, or delete keys and compact. See \
+            "memory is nearly full. If the system kills this member for lack of memory, give the \
+             member at least the other members' memory limit, or delete keys and compact. See \
              \"Sizing\" in docs/install.md"
         );
     }

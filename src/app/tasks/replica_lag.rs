@@ -86,7 +86,7 @@ async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaP
             latest = Some(ReplicaProgress { current_at_ms, revision, index });
             current_at = began;
             if std::mem::take(&mut is_behind) {
-                info!("this replica is current again");
+                info!("this replica has caught up again");
             }
         } else if let Some(progress) = latest.as_mut().filter(|_| !handle.status().lacks_data) {
             let (revision, index) = position(handle);

@@ -70,8 +70,9 @@ fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Met
             metrics.disk_damages.set(1);
             warn!(
                 data_dir = %data_dir.display(),
-                "the data directory was emptied. This member continues with what it has in memory. \
-                 Restart it while the others run: they rebuild it"
+                "the data directory was emptied. This member continues with what it has in \
+                 memory. Restart this member while the others are running, so that they rebuild \
+                 its data"
             );
             return;
         }
@@ -80,7 +81,7 @@ fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Met
         metrics.disk_damages.set(i64::try_from(damages.len()).unwrap_or(i64::MAX));
         if damages.is_empty() {
             if was_damaged {
-                info!("the data directory is sound again");
+                info!("the data directory is no longer damaged");
             }
             pause = interval;
             was_damaged = false;

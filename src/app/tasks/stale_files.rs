@@ -25,8 +25,9 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
     let is_by_id = config.peer_tls.as_ref().is_some_and(|tls| tls.identity == PeerIdentity::Id);
     if is_by_id && identity.imported.is_some() && identity.id != config.node_id {
         warn!(
-            "since the import, this member's id is {}, and not RAFT_NODE_ID. Unless the peer \
-             certificates name the new ids, set RAFT_PEER_TLS_IDENTITY=host on all members",
+            "the import from etcd gave this member the id {}, which differs from RAFT_NODE_ID. \
+             Unless the peer certificates name the new ids, set RAFT_PEER_TLS_IDENTITY=host on \
+             all members",
             identity.id
         );
     }

@@ -437,8 +437,9 @@ impl Task {
 fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
     let what = match finding {
         Finding::Stranger => {
-            "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN \
-             and `member list` of both clusters. See \"Another cluster\" in docs/recovery.md"
+            "a peer turned out to be a member of another cluster: check the addresses in \
+             RAFT_PEERS, RAFT_JOIN and `member list` of both clusters. See \"Another cluster\" in \
+             docs/recovery.md"
         }
         Finding::Rival => &Cause::Rival(peer_report.address.clone()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
@@ -448,8 +449,8 @@ fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
              still takes part in this cluster, the forced cluster is only a copy and has to stop"
         }
         Finding::OtherHistory => {
-            "a peer has another data directory than the one recorded for it, and has to stop. \
-             The data here is kept: see \"Two histories\" in docs/recovery.md"
+            "a peer has a different data directory from the one recorded for it, and has to \
+             stop. The data here is kept: see \"Two histories\" in docs/recovery.md"
         }
         Finding::Recreated => {
             "a peer got a new data directory. That is harmless, because this member has no data yet"

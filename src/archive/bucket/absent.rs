@@ -11,7 +11,8 @@ pub(crate) enum ObjectStorage {}
 
 impl ObjectStorage {
     pub(crate) fn open(_: &ArchiveUrl, _: &ArchiveAccess, _: Usage<'_>) -> Result<Self, String> {
-        Err("this binary has no archive: build it with the cargo feature `archive`".to_owned())
+        Err("this binary has no archive support: build it with the cargo feature `archive`"
+            .to_owned())
     }
 
     pub(crate) fn received_bytes(&self) -> Option<u64> {

@@ -177,7 +177,7 @@ impl CloudBucket {
         if found.meta.size > envelope::BYTES_MAX.into() {
             return Err(Error::Damaged(
                 path.to_owned(),
-                "its size exceeds the limit for archive objects",
+                "the size exceeds the limit for archive objects",
             ));
         }
         let mut object = Vec::with_capacity(found.meta.size as usize);

@@ -88,7 +88,7 @@ pub(crate) fn open(
     let mut content = Vec::new();
     match DeflateDecoder::new(&*compressed).take(BYTES_MAX.into()).read_to_end(&mut content) {
         Ok(length) if length < BYTES_MAX as usize => Ok(content.into()),
-        _ => Err(damaged("it cannot be decompressed")),
+        _ => Err(damaged("the content cannot be decompressed")),
     }
 }
 

@@ -189,7 +189,7 @@ impl<B: Bucket> Replay<'_, B> {
             if error.is_of_later_release() {
                 return Error::LaterRelease(name.path(history));
             }
-            Error::Damaged(name.path(history), "it is not a valid snapshot")
+            Error::Damaged(name.path(history), "the content is not a valid snapshot")
         };
         let mut parts = stream::iter(&base.parts)
             .map(|name| async move { (name, archive.read(history, *name).await) })

@@ -123,8 +123,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(catalog)
     }
 
-    /// Lists a history from its newest base snapshot on. Lists the whole history instead if a
-    /// replay from that snapshot does not reach the last segment.
+    /// Lists the objects needed to restore the latest state of `history`: the newest known base
+    /// snapshot and all later objects. Falls back to listing the whole history if no base snapshot
+    /// is known, or if those objects have a gap.
     pub(super) async fn list_newest_chain(&self, history: History) -> Result<Catalog, Error> {
         let from = self.health.borrow().base;
         if from.is_some()

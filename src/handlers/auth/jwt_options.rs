@@ -34,6 +34,6 @@ pub enum JwtError {
     #[error("{0} {1}")]
     Unusable(&'static str, KeyError),
     /// The two keys are not a pair.
-    #[error("pub-key and priv-key do not belong together")]
+    #[error("pub-key and priv-key are not a matching key pair")]
     Pair,
 }

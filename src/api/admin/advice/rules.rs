@@ -171,7 +171,7 @@ impl Advisor<'_> {
             {
                 self.find(&cards::LEFT_BEHIND, id, "was left behind by RAFT_FORCE_NEW_CLUSTER");
             } else if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
-                self.find(&cards::FENCED, id, "came up with the data of another history");
+                self.find(&cards::FENCED, id, "started with data from a conflicting history");
             } else if facts.view.awaits_rebuild(view) {
                 self.find(&cards::REBUILDING, id, "runs without its data, and asks to be rebuilt");
             } else if !view.member.replica

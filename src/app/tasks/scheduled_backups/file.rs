@@ -50,8 +50,8 @@ pub(super) enum Error {
     Full(PathBuf),
     /// The backup would use disk space that is reserved for the data directory.
     #[error(
-        "{} (RAFT_BACKUP_DIR) shares the file system of the data directory: {} MiB are left there, \
-         and {} MiB must stay free for the member",
+        "not enough space for a backup. {} (RAFT_BACKUP_DIR) shares the file system of the data \
+         directory: {} MiB are left there, and {} MiB must stay free for the member",
         .dir.display(), .left_bytes >> 20, .needed_bytes >> 20
     )]
     Room {

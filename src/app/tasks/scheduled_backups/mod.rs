@@ -145,7 +145,7 @@ impl Backups {
         self.metrics.backups.failures.inc();
         self.server.handle().conditions().backup_error = Some(Conditions::excerpt(error));
         let dir = self.settings.dir.display();
-        warn!(%dir, why = %error, "no backup was written; it is tried again");
+        warn!(%dir, why = %error, "the scheduled backup failed: no backup was written; retrying");
         sleep(self.interval().min(POLL_INTERVAL_MAX)).await;
     }
 
