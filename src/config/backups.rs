@@ -31,7 +31,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Backups> {
     let Some(dir) = reader.raw(DIR) else {
         for name in [INTERVAL, KEEP] {
             if reader.is_set(name) {
-                reader.fault(name, format!("{DIR} as well: without it, no backups are made"));
+                reader.fault(name, format!("{DIR} to be set too: without it, no backups are made"));
             }
         }
         return None;

@@ -164,7 +164,7 @@ fn etcd_directories(reader: &mut Reader) -> (Option<PathBuf>, Option<PathBuf>) {
     if wal.is_some() && data.is_none() {
         reader.fault(
             "RAFT_ETCD_WAL_DIR",
-            "RAFT_ETCD_DATA_DIR as well: without it, nothing is imported",
+            "RAFT_ETCD_DATA_DIR to be set too: without it, nothing is imported",
         );
     }
     (data, wal)
@@ -205,7 +205,7 @@ fn warn_of_unreachable_peer_port(reader: &mut Reader, listen: SocketAddr, member
         let right =
             format!("{}:{}", if is_local { dialled.host() } else { "0.0.0.0" }, dialled.port());
         reader.warnings.push(format!(
-            "other members dial {dialled}, but this one listens on {listen}: unless something \
+            "other members dial {dialled}, but this member listens on {listen}: unless something \
              forwards their connections, set RAFT_PEER_LISTEN={right}"
         ));
     }
@@ -254,7 +254,8 @@ fn members(
         reader.fault("RAFT_REPLACES", "an id that differs from RAFT_NODE_ID: ids are never reused");
     }
     if peers.is_some() && own_entry.is_none() && !joins {
-        let expected = format!("an entry for this node, RAFT_NODE_ID={id}, or RAFT_JOIN as well");
+        let expected =
+            format!("an entry for this node, RAFT_NODE_ID={id}, or RAFT_JOIN to be set too");
         reader.fault("RAFT_PEERS", expected);
     }
     let listen = listen?;
@@ -328,8 +329,8 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
         reader.fault(
             "RAFT_ELECTION_TIMEOUT_MAX_MS",
             format!(
-                "at least {least}, which is RAFT_ELECTION_TIMEOUT_MIN_MS={election_min_ms} \
-                 and RAFT_HEARTBEAT_INTERVAL_MS={heartbeat_ms} together"
+                "at least {least}, the sum of RAFT_ELECTION_TIMEOUT_MIN_MS={election_min_ms} and \
+                 RAFT_HEARTBEAT_INTERVAL_MS={heartbeat_ms}"
             ),
         );
     }

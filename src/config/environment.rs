@@ -52,7 +52,7 @@ impl Environment {
             } else if name.starts_with(ETCD_PREFIX) {
                 of_etcd.push(name.escape_debug().to_string());
             } else if let Some(Variable { name: meant, .. }) = known(&normal_name(name)) {
-                found.warnings.push(format!("{name:?} is ignored: the variable is {meant}"));
+                found.warnings.push(format!("{name:?} is ignored: did you mean {meant}?"));
             }
         }
         if !of_etcd.is_empty() {
@@ -103,7 +103,10 @@ impl Environment {
     fn literal<'a>(&mut self, name: &str, raw: &'a str) -> &'a str {
         let value = raw.trim();
         if bare(value) != value {
-            self.warnings.push(format!("{name}={value:?}: the quotes are part of the value"));
+            self.warnings.push(format!(
+                "{name}={value:?}: the quotes are part of the value; \
+                remove them if that is not intended"
+            ));
         }
         value
     }
@@ -128,8 +131,9 @@ impl Environment {
         if let Some(expected) = expected {
             self.faults.push(Fault::new(name, raw, expected));
         } else if path.starts_with('$') {
-            self.warnings
-                .push(format!("{name}={raw:?}: `$` is not expanded, but part of the path"));
+            self.warnings.push(format!(
+                "{name}={raw:?}: `$` is not expanded; it is used literally as part of the path"
+            ));
         }
         path
     }

@@ -110,14 +110,20 @@ fn clients(reader: &mut Reader) -> Option<Settings> {
             reader.fault(CLIENT_AUTH, expected);
         }
         Some(ClientAuth::Optional | ClientAuth::Required) if !has_ca => {
-            reader.fault(CLIENT_AUTH, "RAFT_TLS_CA_FILE as well, to verify clients");
+            reader.fault(
+                CLIENT_AUTH,
+                "RAFT_TLS_CA_FILE to be set too, because verifying clients needs a CA",
+            );
         }
         Some(_) | None => {}
     }
     if !has_ca {
         for name in [CLIENTS.crl, CLIENTS.allowed_cn, CLIENTS.allowed_hostnames] {
             if reader.is_set(name) && CLIENTS.is_on(reader) {
-                reader.fault(name, "RAFT_TLS_CA_FILE as well, to verify clients");
+                reader.fault(
+                    name,
+                    "RAFT_TLS_CA_FILE to be set too, because verifying clients needs a CA",
+                );
             }
         }
     }
@@ -170,7 +176,7 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
 fn client_files(reader: &mut Reader) -> Option<(PathBuf, PathBuf)> {
     for (name, other) in [(CLIENT_CERT, CLIENT_KEY), (CLIENT_KEY, CLIENT_CERT)] {
         if reader.is_set(name) && !(reader.is_set(other) && reader.is_set(PEERS.cert)) {
-            reader.fault(name, format!("{other} and {} as well", PEERS.cert));
+            reader.fault(name, format!("{other} and {} to be set too", PEERS.cert));
         }
     }
     Some((reader.raw(CLIENT_CERT)?.into(), reader.raw(CLIENT_KEY)?.into()))
@@ -221,7 +227,12 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
                 ];
                 for name in rest.into_iter().filter(|name| name.starts_with(names.prefix)) {
                     if reader.is_set(name) {
-                        reader.fault(name, format!("{cert} and {key} as well, to turn TLS on"));
+                        reader.fault(
+                            name,
+                            format!(
+                                "{cert} and {key} to be set too, because this setting needs TLS"
+                            ),
+                        );
                     }
                 }
             }

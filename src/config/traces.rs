@@ -34,7 +34,10 @@ pub(super) fn read(reader: &mut Reader) -> Option<Traces> {
     if !reader.is_set(ADDRESS) {
         for name in [SAMPLES, SERVICE_NAME] {
             if reader.is_set(name) {
-                reader.fault(name, format!("{ADDRESS} as well: without it, no traces are made"));
+                reader.fault(
+                    name,
+                    format!("{ADDRESS} to be set too: without it, no traces are made"),
+                );
             }
         }
     }

@@ -87,7 +87,7 @@ pub(super) fn read(reader: &mut Reader, is_auto: bool) -> Option<Pod> {
     let Some(volume) = reader.raw(VOLUME).map(PathBuf::from) else {
         for name in [UID, INITIAL_REPLICAS] {
             if reader.is_set(name) {
-                reader.fault(name, format!("{VOLUME} as well"));
+                reader.fault(name, format!("{VOLUME} to be set too"));
             }
         }
         return None;

@@ -180,7 +180,7 @@ fn warning_about_ignored_etcd_variables_omits_their_values() {
 #[test]
 fn variable_name_with_a_malformed_raft_prefix_causes_a_warning() {
     for name in ["raft_node_id", "\u{feff}RAFT_NODE_ID", " RAFT_NODE_ID"] {
-        assert!(only_warning(&[(name, "2")]).ends_with("the variable is RAFT_NODE_ID"));
+        assert!(only_warning(&[(name, "2")]).ends_with("did you mean RAFT_NODE_ID?"));
     }
 }
 
