@@ -197,10 +197,10 @@ pub enum NewClusterError {
     },
     /// The operator has not set the confirmation code yet.
     #[error(
-        "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the store \
-         at revision {revision} or later. It continues alone with \
-         RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. Writes that only the others had are then \
-         lost",
+        "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the \
+         store at revision {revision} or later. This member needs your confirmation to force a \
+         new cluster. It continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. \
+         Writes that only the others had are then lost",
         .last.index, .last.term
     )]
     Unconfirmed {

@@ -130,10 +130,10 @@ fn new_directory(
 ) -> Result<Option<DirectoryId>, &'static str> {
     let accepted = DirectoryId(reply.directory_id);
     match offered {
-        None if reply.cluster == 0 => Err("the response has no cluster id"),
+        None if reply.cluster == 0 => Err("the join response has no cluster id"),
         None => Ok(None),
         Some(_) if reply.cluster == 0 || reply.term == 0 || accepted.0 == 0 => {
-            Err("its release does not support rejoining after a disk loss")
+            Err("the contacted member's release does not support rejoining after a disk loss")
         }
         // If the reply repeats the offered directory id, the cluster has accepted this directory
         // before. Keep the directory, because it may record votes that the member has cast.

@@ -166,7 +166,8 @@ fn follow(mut watchers: Vec<Watcher>) {
                     let why = faults.to_string().replace('\n', "; ");
                     warn!(
                         why,
-                        "new TLS files are not used: they failed to load, so the old ones stay"
+                        "new TLS files are not used: they failed to load, so the old ones stay \
+                         in use"
                     );
                 }
                 None => {}

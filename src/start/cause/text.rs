@@ -35,9 +35,9 @@ impl Cause {
                  empty"
             ),
             Self::AlreadyForced(at) => format!(
-                "this cluster was forced already (RAFT_FORCE_NEW_CLUSTER), and its successor \
-                 runs at {at}. Forcing it again would make two clusters, so this confirmation \
-                 code is no longer valid"
+                "a new cluster was already forced from this cluster (RAFT_FORCE_NEW_CLUSTER), \
+                 and runs at {at}. Forcing it again would make two clusters, so this \
+                 confirmation code is no longer valid"
             ),
             Self::Restoring { failures } => {
                 format!(
@@ -123,8 +123,8 @@ impl Cause {
             Self::Removed => "removed from the cluster: stopping".into(),
             Self::Misplaced(misplaced) => misplaced_data(config, misplaced),
             Self::EtcdHasData(at) => format!(
-                "there are no data here, but the etcd at {at} lists this member as started, so a \
-                 new cluster would serve an empty store in place of etcd's data"
+                "this member has no data, but the etcd at {at} lists this member as started, so \
+                 a new cluster would serve an empty store in place of etcd's data"
             ),
             Self::EtcdRuns => "waits while etcd is running on this directory: all members must be \
                                migrated together"
@@ -145,8 +145,9 @@ impl Cause {
             }
             Self::UnreadableRecord(text) | Self::Crossed(text) => text.clone(),
             Self::UnconfirmedImport { last: Position { term, index }, code } => format!(
-                "this member has etcd's log up to entry {index} of term {term}. It continues alone \
-                 with RAFT_FORCE_NEW_CLUSTER={code}. Writes that only the others had are then lost"
+                "this member has etcd's log up to entry {index} of term {term}. This member \
+                 needs your confirmation to force a new cluster. It continues alone with \
+                 RAFT_FORCE_NEW_CLUSTER={code}. Writes that only the others had are then lost"
             ),
             Self::NotMigrated { missing, failures, .. } => {
                 let named = |member: &Member| {
@@ -239,8 +240,8 @@ fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
         }
         Misplaced::NoteInNamed(_) => {
             format!(
-                "etcd's data in {} were imported, and the result is gone: this member no \
-                longer has the imported data",
+                "etcd's data in {} were imported, but this member no longer has the imported \
+                 data",
                 named.display()
             )
         }

@@ -54,8 +54,9 @@ impl Rules<'_> {
             Decision::Forget => act(IdentifyAct::ForgetImport),
             Decision::Import => act(IdentifyAct::Import(directory())),
             Decision::Repeat => {
-                self.warnings
-                    .push("an import of etcd's data was interrupted, and is repeated".into());
+                self.warnings.push(
+                    "an import of etcd's data was interrupted, so the import starts again".into(),
+                );
                 act(IdentifyAct::Import(directory()))
             }
             Decision::Resume => Continue(files.record.clone()),
@@ -150,7 +151,7 @@ impl Rules<'_> {
                         others.has_rival = true;
                         others
                             .failures
-                            .push(format!("{address}: it has the data of another member"));
+                            .push(format!("{address}: that member has the data of another member"));
                     }
                     others.offers.push(*offer);
                 }
@@ -177,14 +178,16 @@ impl Rules<'_> {
                 }
                 // The peer runs raft-node on an empty directory.
                 Answer::Report(report) if !report.has_history() => {
-                    others.failures.push(format!("{address}: it has no data"));
+                    others.failures.push(format!("{address}: that member has no data"));
                 }
                 // The peer is unreachable, or still runs etcd.
                 Answer::Silence(why) => others.failures.push(format!("{address}: {why}")),
                 // The peer belongs to an unrelated cluster.
                 _ => {
                     others.has_rival = true;
-                    others.failures.push(format!("{address}: it has the data of another cluster"));
+                    others
+                        .failures
+                        .push(format!("{address}: that member has the data of another cluster"));
                 }
             }
         }

@@ -16,8 +16,9 @@ use crate::testpoints::mutate;
 
 use super::step::{ClusterAct, IdentifyAct, Rule, Rules, Step, act};
 
-pub(super) const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct \
-    the address in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
+pub(super) const FOREIGN: &str = "that member belongs to a cluster with another \
+    RAFT_CLUSTER_TOKEN. Correct the address in RAFT_JOIN or RAFT_PEERS, or set that cluster's \
+    token to join it";
 
 impl Rules<'_> {
     /// Asks the cluster which id `etcdctl member add` has assigned to this node's peer address.

@@ -290,8 +290,8 @@ impl Rules<'_> {
         }
         let is_damage = matches!(cause, Cause::Damaged(_));
         self.warnings.push(format!(
-            "{}. The other members are asked to take this one back with an empty directory, and \
-             to send it their data",
+            "{}. This member asks the other members to accept it again with an empty directory, \
+             and to send it their data",
             if is_damage { cause.describe(self.config) } else { cause.explain(self.config) }
         ));
         let applicant = Applicant::Lost { is_empty: is_emptied, contacts };

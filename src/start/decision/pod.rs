@@ -30,7 +30,8 @@ impl Rules<'_> {
         let record = self.held.owner.as_ref();
         let uid = (self.facts.waited < DELETION_WAIT).then_some(pod.uid);
         let Some(volume) = Volume::of(own, record.and_then(ChosenMember::owner), uid) else {
-            let what = "no file names the member that owns the data".to_owned();
+            let what =
+                "cannot tell which member owns the data: no file records the member id".to_owned();
             let unnamed = Damage { path: config.data_dir.clone(), offset_bytes: 0, what };
             return Break(Step::Refuse(Cause::Damaged(own.damage.clone().unwrap_or(unnamed))));
         };

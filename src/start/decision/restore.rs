@@ -193,13 +193,15 @@ fn emptied(report: &Report, identity: &Identity) -> Fence {
 
 fn disagreement(answer: &Answer, family: Option<u64>) -> &'static str {
     match answer {
-        Answer::Report(report) if report.has_history() => "it still has its data directory",
-        Answer::Report(report) if !report.names_backup => "it lacks RAFT_RESTORE",
-        Answer::Report(report) if report.family != family => {
-            "it has another token, or other initial members"
+        Answer::Report(report) if report.has_history() => {
+            "that member still has its data directory"
         }
-        Answer::Report(_) => "it has another backup file or revision bump",
-        Answer::Yes => "it refuses this member's certificate or secret",
-        _ => "it is down, or still starting: see that member's log",
+        Answer::Report(report) if !report.names_backup => "that member lacks RAFT_RESTORE",
+        Answer::Report(report) if report.family != family => {
+            "that member has a different cluster token or different initial members"
+        }
+        Answer::Report(_) => "that member has a different backup file or revision bump",
+        Answer::Yes => "that member refuses this member's certificate or secret",
+        _ => "that member is down, or still starting: see its log",
     }
 }

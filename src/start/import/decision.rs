@@ -27,8 +27,8 @@ pub struct ImportFacts {
     pub is_unfinished: bool,
     /// Whether etcd's last log entry differs from the one in the import record.
     pub has_etcd_run_again: bool,
-    /// Whether etcd's `member/` has another database than at the import, or has data again after it
-    /// was moved away.
+    /// Whether etcd's database was replaced after the import. Either `member/` holds a different
+    /// database, or `member/` was moved aside and a new one with data has appeared.
     pub is_replaced: bool,
 }
 

@@ -60,7 +60,9 @@ impl ImportRecord {
     pub(super) fn read(fs: &impl FileSystem, path: &Path) -> io::Result<Option<Self>> {
         let record: Option<Self> = json_file::read(fs, path)?;
         if record.as_ref().is_some_and(|record| !(1..=VERSION).contains(&record.version)) {
-            return Err(io::Error::other("a later release wrote this import record"));
+            return Err(io::Error::other(
+                "this import record has an unknown format: a later release wrote it",
+            ));
         }
         Ok(record)
     }

@@ -34,8 +34,8 @@ const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT }
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 const NO_PEER_PORT: &str = "the member at that address waits to restore a backup or to import \
-    etcd's data, or it is no peer port of raft-node. Use peer addresses to join, not client \
-    addresses";
+    etcd's data, or the address is not a raft-node peer port. Use peer addresses to join, not \
+    client addresses";
 
 pub(super) struct Asker<'a> {
     pub(super) config: &'a NodeConfig,
@@ -49,7 +49,7 @@ impl Asker<'_> {
         question: &Question,
         addresses: &[HostPort],
     ) -> Vec<(HostPort, Answer)> {
-        let late = || Answer::Silence("it has not answered in time".to_owned());
+        let late = || Answer::Silence("the peer has not answered in time".to_owned());
         let mut answers: Vec<_> =
             addresses.iter().map(|address| (address.clone(), late())).collect();
         let ask = async |(at, address)| (at, self.ask_one(question, address).await);

@@ -78,7 +78,7 @@ impl EarlyPort {
                 let server = transport::server_builder(&settings).add_routes(routes);
                 tokio::select! {
                     Err(error) = server.serve_with_incoming(incoming) => {
-                        error!(%error, "the peer port has failed");
+                        error!(%error, "the server on the peer port failed during startup");
                     }
                     _ = ended => {}
                 }

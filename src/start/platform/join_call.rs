@@ -23,8 +23,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// can start without a response.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
-const TOO_OLD: &str = "its release knows no replicas. Upgrade that member, or name a member of \
-                       release 0.3.0 or later in RAFT_JOIN";
+const TOO_OLD: &str = "the contacted member's release knows no replicas. Upgrade that member, or \
+    name a member of release 0.3.0 or later in RAFT_JOIN";
 
 pub(super) async fn send(
     config: &NodeConfig,

@@ -134,8 +134,8 @@ pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
         return Ok(());
     }
     Err(refusal(format!(
-        "{why}. To continue with it, uninstall this release, and install it with raftNodeImage \
-         (deploy/helm/README.md). To begin empty, delete the claims"
+        "{why}. To continue with those data, uninstall this Helm release, and reinstall it with \
+         raftNodeImage (deploy/helm/README.md). To begin empty, delete the claims"
     )))
 }
 

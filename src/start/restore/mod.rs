@@ -142,8 +142,8 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
     check_capacity(path, config)?;
     let open = || {
         if path.is_dir() {
-            let why = "it is a directory; name a backup file, or an archive as \
-                       DIRECTORY?revision=NUMBER";
+            let why = "the path is a directory; name a backup file, or an archive as \
+                DIRECTORY?revision=NUMBER";
             return Err(std::io::Error::other(why).into());
         }
         let source = OnDisk::open(path)?;
@@ -152,7 +152,8 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
         if !backup::has_hash(&source)
             && matches!(source.file.try_lock_shared(), Err(TryLockError::WouldBlock))
         {
-            let why = "etcd is using it; stop etcd, or use a file of `etcdctl snapshot save`";
+            let why = "etcd is using this database; stop etcd, or use a backup made by `etcdctl \
+                snapshot save`";
             return Err(std::io::Error::other(why).into());
         }
         Backup::read(&source)

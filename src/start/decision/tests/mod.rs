@@ -527,7 +527,7 @@ fn import_proceeds_only_when_all_voters_have_compatible_etcd_data() {
         ([offer(2, 20), silence()], lacks_offers(&[3], &["c:1: down"])),
         (
             [offer(2, 20), Answer::Report(Box::new(emptied.clone()))],
-            lacks_offers(&[3], &["c:1: it has no data"]),
+            lacks_offers(&[3], &["c:1: that member has no data"]),
         ),
         ([offer(2, 20), Answer::Report(running(by_name, 20))], waits(outdated_by("c:1"))),
         ([offer(2, 20), Answer::Report(running(by_id, 20))], waits(outdated_by("c:1"))),

@@ -85,9 +85,9 @@ fn backup_is_restored_once_enough_initial_members_propose_the_same_revision() {
     let proposes = |revision| {
         cluster_act(ClusterAct::Propose(Plan { point: RestorePoint { hash: 1, revision }, ..plan }))
     };
-    let down = "it is down, or still starting: see that member's log";
-    let other_backup = "it has another backup file or revision bump";
-    let has_data = "it still has its data directory";
+    let down = "that member is down, or still starting: see its log";
+    let other_backup = "that member has a different backup file or revision bump";
+    let has_data = "that member still has its data directory";
     // Member 3 is down in every row. `second` is the reason why member 2 has not agreed to the
     // restore, if any.
     let waits_because = |second: Option<&str>| {
