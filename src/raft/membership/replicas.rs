@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_of_sixteen_read_replicas_excludes_ordinary_learners() {
+    fn ordinary_learners_do_not_count_towards_the_read_replica_limit() {
         assert_eq!(with_replicas(17), Err(ChangeError::TooMany));
         let learner = Change::Add { id: id(99), address: "a:1".into(), role: TargetRole::Learner };
         let publish = |raw| Change::Publish { id: id(raw), attributes: named() };

@@ -80,8 +80,8 @@ impl RaftNode {
         }
     }
 
-    /// Handles a completely received snapshot. The snapshot replaces the log, unless its last entry
-    /// is already committed here or in the log.
+    /// Handles a fully received snapshot. If this member has already committed the snapshot's last
+    /// entry, or has that entry in its log, the log is kept. Otherwise the snapshot replaces it.
     pub(crate) fn handle_install_snapshot(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
         let stale = last.index <= self.log.committed();
