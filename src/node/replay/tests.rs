@@ -101,7 +101,7 @@ fn log_replay_at_startup_frees_compacted_key_versions() {
 /// A member of a restored cluster that loses its volume loads the backup again, and must still
 /// count as empty.
 #[test]
-fn member_counts_as_empty_when_it_holds_only_the_initial_backup() {
+fn has_data_is_false_when_the_disk_holds_only_a_restored_backup() {
     let disk = SimDisk::new(1);
     let mut found = open(&disk);
     let backup = RwLock::new(Machine::new());
