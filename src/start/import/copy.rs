@@ -200,7 +200,7 @@ fn decide<'a>(settings: Place, owner: Place, others: &[Place<'a>]) -> Option<Pla
 pub(crate) fn crossed(config: &NodeConfig, owner: Place, others: &[Place]) -> Option<String> {
     let other = decide((&config.node_name, config.peer_advertise.as_str()), owner, others)?;
     Some(format!(
-        "etcd's data belong to the member {:?} at {}, but the settings are those of {:?} at {}",
+        "the data belong to the member {:?} at {}, but the settings are those of {:?} at {}",
         owner.0, owner.1, other.0, other.1
     ))
 }
