@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_matches_the_table_of_variables() {
+    fn docs_contain_the_current_table_of_variables() {
         let mut tables = String::new();
         for (heading, _) in GROUPS {
             write!(tables, "\n### {heading}\n\n| variable | default | meaning |\n|---|---|---|\n")

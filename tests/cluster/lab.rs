@@ -207,7 +207,7 @@ fn lab_does_not_pass_an_application_that_fails_or_stays_idle() {
 
 #[test]
 fn lab_verdict_is_inconclusive_when_the_lab_cannot_start() {
-    judged(&["--binary=/bin/false"], "put", 75, "does not start");
+    judged(&["--binary=/bin/false"], "put", 75, "failed to start");
     judged(&["--scenario=forget-tokens"], "put", 75, "tokens need --login");
 }
 
@@ -270,7 +270,7 @@ fn lab_minimises_a_failing_scenario_to_a_single_fault() {
     let script = "touch started; echo hello; while :; do put; sleep 0.2; done";
     let printed =
         judged(&options, script, 1, "FAILED not-ready: the application, at fault 1, reset");
-    let (_, repeat) = printed.split_once("This command has repeated it:").expect(&printed);
+    let (_, repeat) = printed.split_once("This command reproduced the finding:").expect(&printed);
     assert!(repeat.contains("rm started' --patience-s 1 --scenario reset -- sh -c"), "{repeat}");
 }
 

@@ -124,7 +124,7 @@ async fn interactive_lab_cuts_off_one_instance_and_reports_a_verdict() {
     let before = lines(&lab, "writes1");
     grows(&lab, "writes2", 5).await;
     assert_eq!(lines(&lab, "writes1"), before);
-    assert!(lab.order("fault kill-instance 2").is_err_and(|why| why.contains("has not started")));
+    assert!(lab.order("fault kill-instance 2").is_err_and(|why| why.contains("the lab started")));
     lab.order("heal").expect("no fault");
     grows(&lab, "writes1", 1).await;
 

@@ -250,7 +250,7 @@ async fn new_node_at_a_dead_members_address_is_advised_to_reuse_that_members_id(
     member.set("RAFT_REPLACES", "3");
     member.set("RAFT_JOIN", &client);
     member.start();
-    member.logged("it is no peer port").await;
+    member.logged("is not a raft-node peer port").await;
     member.kill();
 
     member.set("RAFT_JOIN", &peer);

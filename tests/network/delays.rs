@@ -85,7 +85,7 @@ async fn answers(cluster: &Cluster, asks: Asks, delay: Duration) -> Result<(), S
 async fn assert_latency_is_reported(cluster: &mut Cluster, id: u64) {
     within(Duration::from_secs(10), "the log to say how slow the links are", async || {
         let log = cluster.member(id).log();
-        let says = ["comes near the election timeout", "RAFT_ELECTION_TIMEOUT_MIN_MS"];
+        let says = ["is close to the election timeout", "RAFT_ELECTION_TIMEOUT_MIN_MS"];
         if says.iter().all(|words| log.contains(words)) { Ok(()) } else { Err(String::new()) }
     })
     .await;

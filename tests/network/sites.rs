@@ -56,7 +56,7 @@ pub async fn round_trips_of_reads() {
     for id in cluster.ids() {
         let log = cluster.member(id).log();
         assert!(
-            !log.contains("comes near the election timeout"),
+            !log.contains("is close to the election timeout"),
             "a distant replica must cause no warning about elections: {log}"
         );
     }

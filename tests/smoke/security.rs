@@ -110,7 +110,7 @@ async fn peer_port_rejects_callers_without_the_shared_secret() {
     cluster.client(lead.id).surely_put("k", "v").await;
 
     cluster.join(4, &[lead.id], &[("RAFT_PEER_SECRET_FILE", &other)]);
-    logs(&mut cluster, 4, "another secret than in RAFT_PEER_SECRET_FILE").await;
+    logs(&mut cluster, 4, "does not match this member's RAFT_PEER_SECRET_FILE").await;
     logs(&mut cluster, lead.id, "call refused").await;
     cluster.member(4).kill();
     let log = cluster.member(lead.id).log();

@@ -116,5 +116,5 @@ async fn assert_protocol_errors_are_reported(cluster: &mut Cluster, addr: String
         if count == 2 { Ok(()) } else { Err(count.to_string()) }
     })
     .await;
-    cluster.member(1).logged("a connection is closed").await;
+    cluster.member(1).logged("closed a connection").await;
 }

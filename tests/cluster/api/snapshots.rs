@@ -111,9 +111,9 @@ async fn restore_from_an_unusable_snapshot_fails_at_startup_and_gives_the_reason
     let mut damaged = of_etcd.clone();
     damaged[5000] ^= 1;
     for (content, reason) in [
-        (None, "it cannot be read"),
+        (None, "the file cannot be read"),
         (Some(&b"short"[..]), "no SHA-256 at its end"),
-        (Some(&damaged), "it is damaged"),
+        (Some(&damaged), "the file is damaged"),
     ] {
         if let Some(content) = content {
             std::fs::write(&file, content).expect("a file");

@@ -122,7 +122,7 @@ async fn slow_backup_is_aborted_only_when_the_key_versions_that_it_pins_fill_the
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_warns_when_its_data_hardly_fit_a_lowered_memory_limit() {
-    const WARNING: &str = "hardly fit into the memory limit of 64.0 MiB";
+    const WARNING: &str = "barely fits into the memory limit of 64.0 MiB";
     let mut cluster = Cluster::start(Options::single()).await;
     for key in 0..128 {
         cluster.client(1).surely_put(&key.to_string(), vec![7; VALUE_BYTES]).await;
@@ -134,7 +134,7 @@ async fn member_warns_when_its_data_hardly_fit_a_lowered_memory_limit() {
         cluster.restart(1);
         cluster.settled().await;
         let log = cluster.member(1).log();
-        assert_eq!([log.contains(WARNING), log.contains("hardly fit")], [!fits; 2], "{log}");
+        assert_eq!([log.contains(WARNING), log.contains("barely fits")], [!fits; 2], "{log}");
     }
     cluster.member(1).logged("alarm NOSPACE").await;
 }

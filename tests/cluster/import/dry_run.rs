@@ -71,5 +71,5 @@ async fn dry_run_finds_the_v2_keys_of_a_running_etcd() {
         assert_eq!(answer.expect("an answer").status, 201);
     }
     host.stop(Signal::TERM).await;
-    assert_report(host, 1, &["etcd is stopped", "keys: 1,", "would be lost, about 8"]);
+    assert_report(host, 1, &["etcd is stopped", "keys: 1,", "about 8 keys in the v2 store"]);
 }

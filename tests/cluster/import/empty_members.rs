@@ -128,6 +128,6 @@ async fn emptied_member_without_configured_peers_rejoins_unless_it_accepted_new_
     first.start_migrated();
     first.client().surely_put("key", "anew").await;
     others.iter_mut().for_each(Host::start_migrated);
-    first.logged("a member of another cluster was met").await;
+    first.logged("to be a member of another cluster").await;
     assert_eq!(first.client().sure_value("key").await, Some(b"anew".to_vec()));
 }

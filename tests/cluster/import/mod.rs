@@ -321,7 +321,7 @@ async fn restart_repeats_the_etcd_import_only_if_the_import_was_interrupted() {
     fs::create_dir(host.own_dir()).expect("create");
     fs::write(host.own_dir().join("imported"), record).expect("write");
     host.start_migrated();
-    host.logged("was interrupted, and is repeated").await;
+    host.logged("was interrupted, so the import starts again").await;
     assert_eq!(host.client().sure_value("key").await, Some(b"of etcd".to_vec()));
     host.client().surely_put("key", "new").await;
 

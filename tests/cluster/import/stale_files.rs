@@ -76,7 +76,7 @@ async fn first_change_after_an_import_makes_the_old_etcd_files_unusable() {
     fs::remove_dir_all(host.own_dir()).expect("remove");
     assert_eq!(host.check().0, 1);
     fs::remove_file(host.marker()).expect("remove");
-    assert!(host.refusal().await.contains("were imported, and the result is gone"));
+    assert!(host.refusal().await.contains("no longer has the imported data"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

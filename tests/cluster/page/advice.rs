@@ -78,8 +78,13 @@ async fn console_warns_about_a_fenced_member_until_the_member_is_rebuilt() {
     cluster.settled_among(&[1, 2]).await;
     cluster.restart(3);
     assert_fenced(cluster.member(3), "was restored from a backup").await;
-    advised(&browser, cluster.member(1), "fenced", "3 came up with the data of another history")
-        .await;
+    advised(
+        &browser,
+        cluster.member(1),
+        "fenced",
+        "3 started with data from a conflicting history",
+    )
+    .await;
     doctor_says(cluster.member(3), 1, "was restored from a backup").await;
     move_away(&mut cluster, 3);
     cluster.restart(3);

@@ -184,7 +184,7 @@ async fn member_keeps_serving_and_retries_backups_while_the_backup_directory_is_
         if failures > before { Ok(()) } else { Err(format!("{failures}")) }
     })
     .await;
-    let warning = format!("no backup was written; it is tried again dir={}", dir.display());
+    let warning = format!("no backup was written; retrying dir={}", dir.display());
     cluster.member(1).logged(&warning).await;
     let revision = cluster.client(1).put("k", "v").await.expect("the member goes on");
     fs::remove_file(parent).expect("remove");

@@ -73,7 +73,7 @@ fn inspect_does_not_report_empty_directory_as_intact() {
     let empty = tempfile::tempdir().expect("a directory");
     let (code, text) = inspect(&[&empty.path().display().to_string()]);
     assert_eq!(code, Some(DISK));
-    assert!(text.contains("no data of a member"), "{text}");
+    assert!(text.contains("found no member data"), "{text}");
 }
 
 #[test]

@@ -61,7 +61,7 @@ async fn added_member_rejoins_after_disk_loss_even_if_restarted_midway() {
     cluster.kill(4);
     fs::remove_dir_all(&cluster.member(4).data_dir).expect("remove the data");
     cluster.restart(4);
-    cluster.member(4).logged("are asked to take this one back").await;
+    cluster.member(4).logged("other members to accept it again").await;
     cluster.kill(4);
     cluster.restart(4);
     is_voter_again(&mut cluster, 4).await;
@@ -170,7 +170,7 @@ async fn running_member_takes_a_snapshot_to_supersede_a_damaged_segment() {
         client.surely_put(&format!("large {count}"), vec![b'x'; 256 << 10]).await;
     }
     flip(&cluster.member(1).data_dir.join("wal-0000000001"), 100_000);
-    cluster.member(1).logged("the data directory is sound again").await;
+    cluster.member(1).logged("the data directory is no longer damaged").await;
     assert!(cluster.member(1).log().contains("wal-0000000001 is damaged at byte"));
     cluster.kill(1);
     cluster.restart(1);
@@ -249,7 +249,7 @@ async fn damaged_member_keeps_its_data_if_peers_restarted_empty() {
     let segment = cluster.member(3).data_dir.join("wal-0000000001");
     flip(&segment, 100);
     cluster.restart(3);
-    cluster.member(3).logged("have lost their data since this node met").await;
+    cluster.member(3).logged("have lost their data since this node").await;
     assert!(segment.exists(), "nothing is removed");
     // Empty the directory, as the logged message advises.
     cluster.kill(3);

@@ -133,7 +133,7 @@ async fn old_cluster_does_not_rebuild_a_damaged_member_that_forced_a_new_cluster
 /// Waits until the damaged member `id` is refused readmission. Then asserts that the member still
 /// has its data.
 async fn refused_with_its_data(cluster: &mut Cluster, id: u64) {
-    cluster.member(id).logged("its data are of another cluster").await;
+    cluster.member(id).logged("its data belongs to another cluster").await;
     assert!(cluster.member(id).data_dir.join("wal-0000000001").exists(), "nothing is removed");
 }
 

@@ -30,7 +30,7 @@ async fn freed_address_reused(token: &str) -> (Cluster, Cluster) {
 async fn both_clusters_keep_serving_when_one_reuses_an_address_of_the_other() {
     let (mut blue, mut green) = freed_address_reused("green").await;
     for member in [blue.member(1), green.member(5)] {
-        member.logged("a member of another cluster was met").await;
+        member.logged("to be a member of another cluster").await;
     }
     blue.settled_among(&[1, 2, 4]).await;
     // A damaged member of the blue cluster first asks the green cluster to readmit it. When green

@@ -56,7 +56,7 @@ async fn forcing_a_second_new_cluster_from_an_old_volume_copy_is_refused() {
     roll_back(&mut cluster, 1, &volume.path().join("copy"));
     cluster.restart(1);
     assert_eq!(cluster.member(1).exit(TIMEOUT).await.code(), Some(78));
-    cluster.member(1).logged("this cluster was forced already").await;
+    cluster.member(1).logged("a new cluster was already forced").await;
     cluster.restart(1);
     assert_fenced(cluster.member(1), "continues alone as a new cluster").await;
 }

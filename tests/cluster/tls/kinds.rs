@@ -86,14 +86,14 @@ const CERTIFICATES: &[(&str, Verdict)] = &[
     ("of-stranger", Refused("not signed by a CA")),
     ("v1-of-stranger", Refused("not signed by a CA")),
     ("of-expired", Refused("\"CN=ca-expired\" has expired")),
-    ("of-pinned", Refused("\"CN=pinned\" is no CA")),
-    ("of-plain", Refused("\"CN=plain\" is no CA")),
-    ("of-version-1", Refused("is no CA")),
-    ("of-no-signing", Refused("is no CA")),
+    ("of-pinned", Refused("\"CN=pinned\" is not a CA")),
+    ("of-plain", Refused("\"CN=plain\" is not a CA")),
+    ("of-version-1", Refused("is not a CA")),
+    ("of-no-signing", Refused("is not a CA")),
     ("of-mail", Refused("\"CN=ca-mail\" lacks the extended key usage")),
     ("of-too-deep", Refused("pathlen")),
     ("out-of-bounds", Refused("name constraints")),
-    ("of-pinned-v1", OnlyEtcd("is no CA")),
+    ("of-pinned-v1", OnlyEtcd("is not a CA")),
     ("of-weak", OnlyEtcd("RSA key of 1024 bits")),
 ];
 
@@ -198,7 +198,8 @@ async fn certificates_are_verified_alike_on_client_peer_and_outgoing_connections
 #[test]
 fn crl_of_unknown_ca_is_refused() {
     let fault = open("plain", Some("stranger.crl"), Role::Clients).map(drop);
-    Refused("stranger.crl\": the list of \"CN=ca\" is signed by no CA").assert("a list", fault);
+    Refused("stranger.crl\": the revocation list issued by \"CN=ca\" is not signed")
+        .assert("a list", fault);
 }
 
 /// A single-member cluster of this program or of etcd, stopped on drop.

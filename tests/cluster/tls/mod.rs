@@ -70,8 +70,8 @@ async fn peer_certificate_cannot_be_used_to_claim_another_members_id() {
     let mut raft = RaftClient::new(port.clone());
     let refused = raft.request_vote(vote(2)).await.expect_err("it is not member 2");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-    assert!(refused.message().contains("does not speak for node 2"), "{refused}");
-    logs(&mut cluster, 1, "does not speak for node 2").await;
+    assert!(refused.message().contains("does not identify node 2"), "{refused}");
+    logs(&mut cluster, 1, "does not identify node 2").await;
 
     let question = wire::LeaseTimesRequest { route: vote(2).route, questions: Vec::new() };
     let refused = LeaderClient::new(port.clone()).lease_times(question).await;
@@ -82,7 +82,7 @@ async fn peer_certificate_cannot_be_used_to_claim_another_members_id() {
 
     // Id 3 passes the certificate check. The request fails only because it has no directory id.
     let refused = raft.request_vote(vote(3)).await.expect_err("without a directory");
-    assert!(!refused.message().contains("does not speak"), "{refused}");
+    assert!(!refused.message().contains("does not identify"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,7 +138,7 @@ async fn client_port_serves_curl_and_etcdctl_over_tls() {
         let served = run(curl.args(shown));
         assert!(served.0, "{version}: {served:?}");
     }
-    logs(&mut cluster, 1, "it shows no certificate").await;
+    logs(&mut cluster, 1, "sent no certificate").await;
 
     let etcdctl = |args: &[&str]| {
         let mut etcdctl = Command::new("etcdctl");
@@ -210,7 +210,7 @@ async fn peers_can_be_identified_by_host_name() {
         MembershipClient::new(port).join(join).await.map(drop),
     ] {
         let refused = refused.expect_err("it is another host");
-        assert!(refused.message().contains("does not speak for node"), "{refused}");
+        assert!(refused.message().contains("does not identify node"), "{refused}");
     }
 }
 

@@ -31,7 +31,7 @@ pub fn cluster_without_the_key_uploads_nothing_to_an_encrypted_archive() -> Outc
             world.start_at(index).await;
             world.write(30).await;
             assert_eq!(world.server.paths(""), objects);
-            assert!(reports(&world, 0, "uploads no plain text") && world.report(0).lag_ms > 0);
+            assert!(reports(&world, 0, "uploads are suspended") && world.report(0).lag_ms > 0);
         }
         world.server.expects_plain_text.set(true);
         // Turn encryption off explicitly, and then restart without any key.

@@ -215,7 +215,7 @@ async fn archive_undo_detects_a_wrong_cluster_by_keys_outside_the_undone_prefix(
 
     let undo = "undo --prefix /a/ --to 13 --yes";
     let elsewhere = format!("{undo} --endpoints {}", other.member(1).client_addr);
-    assert_has(&run(&mut cluster, &elsewhere, 1), &["its key /name differs"]);
+    assert_has(&run(&mut cluster, &elsewhere, 1), &["the cluster's key /name differs"]);
     assert_has(&run(&mut cluster, &format!("{elsewhere} --history 1"), 1), &["--other-cluster"]);
     assert_eq!(other.client(1).sure_value("/a/gone").await, None);
     let insisting = format!("{elsewhere} --other-cluster");
