@@ -367,7 +367,7 @@ fn backup_omits_the_remaining_time_of_a_lease() {
 }
 
 #[test]
-fn cluster_id_and_members_are_read_only_from_backups_that_raft_node_wrote() {
+fn only_backups_written_by_raft_node_provide_a_cluster_id_and_members() {
     let text = r#"{"id":9,"peers":[{"id":4,"name":"a","address":"a:1","is_learner":false}]}"#;
     let cluster: Cluster = serde_json::from_str(text).expect("is the first format");
     assert_eq!(cluster.entry_of_backup(), ("raftNodeCluster1", text.into()));

@@ -161,7 +161,7 @@ mod tests {
             (1, vec![at("localhost:2380")], None),
             (2, vec![voter(0), voter(1), voter(2)], Some("member remove a2")),
             (1, vec![voter(0), at("kv-1.all.other.svc:2380")], Some("member remove b")),
-            (2, vec![voter(0)], Some("kv-1 is no member")),
+            (2, vec![voter(0)], Some("kv-1 is not a member")),
         ] {
             let faults = member_faults(&pod_address, &(0..pods).collect(), &members);
             assert_eq!(faults.len(), usize::from(expected.is_some()), "{faults:?}");

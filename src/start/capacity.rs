@@ -72,7 +72,7 @@ impl Capacity {
         self.check_memory(footprint).map(|()| History::Compacted)
     }
 
-    /// Fails if loading the data without their history would exceed the memory limit.
+    /// Fails if loading the data would exceed the memory limit, even without old key versions.
     pub(super) fn check_memory(self, footprint: &Footprint) -> Result<(), TooLarge> {
         let Some(limit) = self.exceeded_limit(footprint.peak) else { return Ok(()) };
         Err(TooLarge::Memory {

@@ -65,8 +65,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let now_ms = self.feed.now_ms();
         let age = Duration::from_millis(now_ms.abs_diff(base.label.time_ms));
         // Renew an old base snapshot even in an idle cluster, because a bucket lifecycle rule could
-        // delete it. But do not renew it if the cluster is idle and the snapshot's timestamp is in
-        // the future. The replacement would then look older than the snapshot that it replaces.
+        // delete it. A wrong clock can date a snapshot in the future. Renew such a snapshot only
+        // after new entries, because its replacement would otherwise look older.
         let is_renewable = chain_bytes > 0 || base.label.time_ms < now_ms;
         base.parts.iter().chain(catalog.chain(base)).any(has_other_key)
             || chain_bytes > CHAIN_BYTES_MIN.max(2 * size_bytes(&base.parts))

@@ -164,8 +164,8 @@ struct Member {
 
 impl Hook<'_> {
     async fn run(&self) {
-        // If the hook waits only for a timeout (`Decision::Linger`), wait at least for `settling`.
-        // DNS may cache an empty list of ready pods for that long.
+        // Keep a lingering pod running at least for the duration `settling`. DNS may cache an empty
+        // list of ready pods for that long, and so hide members that still need this pod.
         let linger_timeout = self.settling.max(TIMEOUT_MIN);
         if let Some(Err(error)) = self.config.pod.as_ref().map(mark_deleted) {
             self.log(&format!(

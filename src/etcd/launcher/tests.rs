@@ -222,7 +222,10 @@ fn launcher_clamps_out_of_range_limits_with_a_warning() {
     let config = config("--max-request-bytes=33554432 --quota-backend-bytes=-1 --max-txn-ops=0");
     assert_eq!((config.max_request_bytes, config.quota_bytes), (16 << 20, 1 << 40));
     assert_eq!(config.max_txn_ops, 128);
-    assert_warnings(&config, &["--max-request-bytes is beyond", "--quota-backend-bytes is beyond"]);
+    assert_warnings(
+        &config,
+        &["--max-request-bytes is outside", "--quota-backend-bytes is outside"],
+    );
 }
 
 #[test]

@@ -54,7 +54,7 @@ struct Export {
     index: u64,
 }
 
-/// The store, and everything that is compared with the model.
+/// The reference model, and the state machines that are compared with it.
 struct Stores {
     model: Model,
     machine: Machine,

@@ -131,8 +131,8 @@ impl PeerConnection {
         self.demanded_certificate().is_some() || self.has_secret
     }
 
-    /// The presented certificate, if the port requires one. `None` if the port has no TLS or uses a
-    /// self-signed certificate.
+    /// The caller's certificate, or `None` if this port does not require one. A port without TLS
+    /// requires none, and neither does a port whose own certificate is self-signed.
     fn demanded_certificate(&self) -> Option<&PresentedCertificate> {
         self.certificate.as_ref().filter(|presented| !presented.is_anonymous())
     }

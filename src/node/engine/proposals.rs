@@ -76,7 +76,8 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Submits as many of the queued proposals as this member's share and the pace allow.
+    /// Submits queued proposals until this member reaches its limit on proposals in flight, or its
+    /// limit on the write rate.
     pub(super) fn submit_proposals(&mut self) {
         let message_bytes = self.config.raft.append_bytes_max;
         let Some(pace) = self.pace() else {

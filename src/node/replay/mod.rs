@@ -135,8 +135,8 @@ impl<D: Disk> Replayed<D> {
     }
 }
 
-/// Opens the data directory and replays the member in it. An empty directory is initialised for
-/// `identity`, with `first` as its members. About `cache_bytes_max` of the log stay in memory.
+/// Opens the data directory and replays its log. An empty directory is initialised for `identity`,
+/// with `first` as its members. About `cache_bytes_max` of the log stay in memory.
 ///
 /// # Errors
 ///

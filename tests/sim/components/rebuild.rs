@@ -15,8 +15,8 @@ use super::pair::{Pair, blank, id, settings};
 /// The id of the directory that replaces the lost directory.
 const SECOND: DirectoryId = DirectoryId(2);
 
-/// Replays a log with old requests on a rebuilt member, while callers send it new requests at
-/// random times.
+/// Simulates a member that lost its disk, and receives a log with its own earlier requests.
+/// Meanwhile, callers send the member new requests at random times.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut second = settings(2, seed);
