@@ -90,7 +90,7 @@ async fn quotes_are_stripped_from_the_data_directory_unless_the_quoted_path_exis
         cluster.settled().await;
         assert_eq!(cluster.client(1).sure_value("key").await, Some("kept".into()), "{value:?}");
     }
-    cluster.member(1).logged("RAFT_DATA_DIR=\"~\" exists under exactly this name").await;
+    cluster.member(1).logged("RAFT_DATA_DIR=\"~\" is used as written").await;
     cluster.stop(1).await;
     cluster.member(1).set("RAFT_DATA_DIR", "~/data");
     let output = cluster.member(1).command().current_dir(root).output().expect("it starts");

@@ -69,7 +69,7 @@ async fn labs_ready_probe_bypasses_the_faults_injected_into_client_connections()
 #[test]
 fn lab_rejects_unknown_instances_and_reports_which_instance_failed() {
     judged(&["--scenario=cut-off"], "put", 75, "need --instances");
-    judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "and no instance 3");
+    judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "cannot target instance 3");
     judged(&["--instances=2"], "put; test $LAB_INSTANCE = 1", 1, "instance 2 ended with exit");
 }
 

@@ -182,7 +182,7 @@ async fn force_new_cluster_needs_a_new_confirmation_code_after_a_refusal() {
         cluster.member(1).clear_log();
         cluster.member(1).set(VARIABLE, expired);
         cluster.restart(1);
-        cluster.member(1).logged("has no effect: it was refused").await;
+        cluster.member(1).logged("has no effect: the confirmation code was refused").await;
         cluster.kill(1);
         assert!(!cluster.member(1).data_dir.join("new-cluster").exists());
     }

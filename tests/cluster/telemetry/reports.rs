@@ -95,7 +95,8 @@ async fn cluster_token_mismatch_is_logged_once_on_both_sides() {
     cluster.member(1).start();
     let status = cluster.member(1).exit(Duration::from_secs(10)).await;
     assert_eq!(status.code(), Some(74));
-    let found = lines(&mut cluster, 1, &["RAFT_CLUSTER_TOKEN", "RAFT_PEERS", "belongs to"]);
+    let found =
+        lines(&mut cluster, 1, &["RAFT_CLUSTER_TOKEN", "RAFT_PEERS", "identity belongs to"]);
     assert_eq!(found.len(), 1, "{}", cluster.member(1).log());
 }
 
