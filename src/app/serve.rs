@@ -511,8 +511,8 @@ async fn compare_data(operations: handlers::Server, interval_ms: u64, host: Host
     let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
     operations.clone().compare_data(interval).await;
     let is_replica = operations.handle().status().replica;
-    let (alarm, variable) =
-        if is_replica { ("", "RAFT_ROLE") } else { (" (alarm CORRUPT)", "RAFT_REPLACES") };
+    let variable = if is_replica { "RAFT_ROLE" } else { "RAFT_REPLACES" };
+    let alarm = if operations.is_corrupt() { " (alarm CORRUPT)" } else { "" };
     host.fail(
         exit::DISK,
         format!(

@@ -4,8 +4,11 @@
 //! entry in the log, slowly, and reports the hash. Unlike in etcd this is on by default, and a
 //! member that differs from the majority exits while the others continue.
 //!
-//! Replicas do not count toward the majority, since they could outvote the voters. Each replica
-//! compares its hash with the majority's, and exits without an alarm if they differ.
+//! Replicas do not count toward the majority, since they could outvote the voters.
+//!
+//! A member exits if an automatic alarm names it, or if it finds that its own hash differs from the
+//! majority's. The second rule is needed because a check raises no alarm for a replica, for a
+//! member whose alarm a client has already raised, or beyond the maximum number of alarms.
 
 use std::time::Duration;
 
@@ -31,7 +34,7 @@ impl Server {
     /// if one is given. Returns when this member's data differs from the majority's.
     pub async fn compare_data(self, interval: Option<Duration>) {
         let (mut began, mut local_report) = (Instant::now(), None);
-        while !self.differs() && !self.replica_differs(local_report).await {
+        while !self.has_corruption_alarm() && !self.hash_differs(local_report).await {
             let committed = self.handle().status().commit;
             sleep_aligned(POLL_INTERVAL).await;
             let take_check = || self.handle().take_hash_check();
@@ -74,16 +77,15 @@ impl Server {
         let request = HashReportRequest { check, member, hash };
         match self.write(&Caller::member(), request).await {
             Ok(_) => debug!(check, hash, "reported the store's hash for the corruption check"),
-            Err(_) if self.differs() => {}
+            Err(_) if self.has_corruption_alarm() => {}
             Err(error) => warn!(check, ?error, "could not report the corruption check's hash"),
         }
         Some(request)
     }
 
-    async fn replica_differs(&self, local_report: Option<HashReportRequest>) -> bool {
-        let Some(local_report) = local_report.filter(|_| self.handle().status().replica) else {
-            return false;
-        };
+    /// Whether a majority has reported another hash than this member did in the same check.
+    async fn hash_differs(&self, local_report: Option<HashReportRequest>) -> bool {
+        let Some(local_report) = local_report else { return false };
         let agreed = self.handle().read_store(|store| store.agreed_hash(local_report.check)).await;
         agreed.is_some_and(|hash| hash != local_report.hash)
     }
@@ -105,11 +107,11 @@ impl Server {
     /// Rejects requests once the corruption check has found that this member's data differs from
     /// the majority's. An alarm that a client raises does not have this effect.
     pub(super) fn refuse_when_corrupt(&self) -> Result<(), Error> {
-        if self.differs() { Err(RequestError::Stopped.into()) } else { Ok(()) }
+        if self.has_corruption_alarm() { Err(RequestError::Stopped.into()) } else { Ok(()) }
     }
 
-    /// Whether the data of this member differs from that of the majority.
-    fn differs(&self) -> bool {
+    /// Whether a hash check has raised the `CORRUPT` alarm for this member.
+    fn has_corruption_alarm(&self) -> bool {
         let is_own = |member| member == self.handle().status().node_id.get();
         self.handle().figures().alarms().into_iter().any(|(alarm, automatic)| {
             automatic && alarm.kind == AlarmKind::Corrupt && is_own(alarm.member)

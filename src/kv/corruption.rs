@@ -46,7 +46,8 @@ impl HashCheck {
         }
         self.reports.entry(request.member).or_insert(request.hash);
         for member in self.diverged() {
-            // Ignore the result: the insertion fails only if `ALARMS_MAX` alarms are active.
+            // The insertion fails if `ALARMS_MAX` alarms are active. A diverged member still exits,
+            // because it also compares its own hash with the majority's.
             alarms.insert(Alarm { member, kind: AlarmKind::Corrupt }, true);
         }
     }

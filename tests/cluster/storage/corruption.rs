@@ -1,9 +1,10 @@
 //! Tests of a member whose data differs from the others', as after memory corruption.
 
 use harness::{self, Cluster, Options, TIMEOUT, eventually};
-use raft_node::kv::{Command, PutRequest};
+use raft_node::kv::{ALARMS_MAX, Command, PutRequest};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
+use raft_node::proto::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::storage::versions::{Directory, killed};
 
@@ -93,6 +94,52 @@ async fn hash_check_detects_diverged_data_while_a_learner_is_down() {
     restart_with_hash_checks(&mut cluster);
     let end = cluster.member(2).exit(TIMEOUT).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
+}
+
+/// Raises the alarm `kind` for each of `members` as a client. Then checks that a hash check stops
+/// the diverged member 2, and that the members 1 and 3 keep answering.
+async fn assert_only_diverged_member_exits(kind: AlarmType, members: impl Iterator<Item = u64>) {
+    let mut cluster = diverged().await;
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    let lead = cluster.settled().await;
+    let client = cluster.client(lead.id).clone();
+    for member_id in members {
+        let action = AlarmAction::Activate.into();
+        let request = pb::AlarmRequest { action, member_id, alarm: kind.into() };
+        client.timely(client.maintenance().alarm(request)).await.expect("raised");
+    }
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
+    for id in cluster.ids() {
+        // A member polls every second, and must see a check's result before the next check begins.
+        cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
+        cluster.restart(id);
+    }
+    let end = cluster.member(2).exit(TIMEOUT).await;
+    assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
+    assert!(cluster.member(2).log().contains("differs from the majority"));
+    for id in [1, 3] {
+        let client = cluster.new_client(id);
+        eventually("a matching member to list the alarms", async || {
+            let request = pb::AlarmRequest::default();
+            let response = client.timely(client.maintenance().alarm(request)).await;
+            response.map(drop).map_err(|status| status.to_string())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diverged_member_exits_when_the_maximum_number_of_alarms_is_active() {
+    assert_only_diverged_member_exits(AlarmType::Nospace, (1..).take(ALARMS_MAX)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diverged_member_exits_when_a_client_has_already_raised_its_alarm() {
+    assert_only_diverged_member_exits(AlarmType::Corrupt, 1..=3).await;
 }
 
 /// A single voter is a majority, so its hash decides. The matching replica keeps serving, and the
