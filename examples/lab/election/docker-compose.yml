@@ -18,7 +18,11 @@ services:
 
   lab:
     # The root of raft-node's repository.
-    build: ../../..
+    build:
+      context: ../../..
+      # The same argument as in the cluster's compose file, so that both use one compiled layer.
+      args:
+        REVISION: ${NODE_REVISION:-unknown}
     entrypoint: [/raft-drill, lab, run, --listen, 0.0.0.0, --advertise, lab, --report, /data]
     # The lab numbers the containers by the hosts of these URLs. `$$` is compose's way to write `$`.
     command:
