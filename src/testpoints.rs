@@ -14,6 +14,8 @@ pub const ENABLED: bool = cfg!(testpoints);
 pub const FORM_AT_ONCE: &str = "TEST_FORM_AT_ONCE";
 
 /// Declares an enum of test points, each with a name and a description.
+///
+/// Add a new variant at the end, because the numbers of the variants of 0.1.0 are public API.
 macro_rules! instruments {
     ($(#[$meta:meta])* $type:ident { $($name:ident = $what:literal,)* }) => {
         $(#[$meta])*
@@ -61,7 +63,6 @@ instruments! {
         QuorumLost = "a leader stepped down after losing contact with its quorum",
         ReadBeforeFirstCommit = "a read waited for the first commit of its leader's term",
         ReadConfirmedByRequest = "a follower's request for a read index completed the quorum",
-        KeepAliveConfirmedByRequest = "a follower's lease request completed the quorum",
         RivalOutranked = "two members requested pre-votes, and the one with priority refused",
         ShorterLogRefused = "a candidate was refused because its log is not up to date",
         SnapshotFailed = "a snapshot did not arrive",
@@ -131,6 +132,7 @@ instruments! {
         FormedAnew = "a member's first start had been interrupted",
         StagedStateInstalled = "a snapshot was installed as it had been decoded on arrival",
         StateFreedBeforeLoad = "the old state was freed before a snapshot was loaded",
+        KeepAliveConfirmedByRequest = "a follower's lease request completed the quorum",
     }
 }
 
