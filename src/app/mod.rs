@@ -35,7 +35,7 @@
 //! | `handlers::Hub` | delivers new events to the matching watches |
 //! | `handlers::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
 //! | `api::Forwarder` | keeps a tunnel to a ready voter while this member cannot serve |
-//! | `keep_alarms`, `compare_data` | raises and clears alarms, and bounds held history; compares the members' data |
+//! | `keep_alarms`, `corruption` | raises and clears alarms, and bounds held history; compares the members' data |
 //! | `compact_automatically` | compacts history, if that is configured |
 //! | `Backups::run` | writes backups, if that is configured |
 //! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |
@@ -82,6 +82,7 @@ mod acceptance;
 mod authentication;
 mod bridge;
 mod check;
+mod corruption;
 mod early_server;
 mod host;
 mod node;

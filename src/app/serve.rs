@@ -31,7 +31,6 @@ use crate::node::client::{proposal_batcher, read_batcher};
 use crate::node::driver::{Driver, DriverParts};
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::os::threads::{SystemError, end_runtime, runtime, start_thread};
-use crate::output::exit;
 use crate::raft::Attributes;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
@@ -51,7 +50,7 @@ use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::snapshots::Transfers;
-use super::{acceptance, authentication};
+use super::{acceptance, authentication, corruption};
 use crate::app::tasks::survey::{self, SurveyParts};
 use crate::app::tasks::{
     conditions, load, memory, memory_guard, metrics_port, preferred_leader, publish, quotas,
@@ -264,7 +263,8 @@ impl Clients {
             runtime.spawn(operations.clone().create_root(password));
         }
         guard_memory(config, &incoming, &operations, &host)?;
-        start_server_tasks(&runtime, config, &operations, host);
+        start_server_tasks(&runtime, config, &operations);
+        corruption::start(&runtime, config, identity, operations.clone(), host)?;
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         runtime.spawn(conditions::record(
             operations.clone(),
@@ -411,19 +411,13 @@ fn guard_memory(
     memory_guard::start(config.memory_limit, port.connections(), operations.clone())
 }
 
-fn start_server_tasks(
-    runtime: &Runtime,
-    config: &NodeConfig,
-    operations: &handlers::Server,
-    host: Host,
-) {
+fn start_server_tasks(runtime: &Runtime, config: &NodeConfig, operations: &handlers::Server) {
     runtime.spawn(memory::purge_periodically());
     runtime.spawn(operations.leases().clone().run());
     runtime.spawn(operations.watches().clone().run());
     runtime.spawn(operations.health().clone().run());
     runtime.spawn(operations.clone().keep_alarms());
     runtime.spawn(operations.clone().delete_abandoned_keys());
-    runtime.spawn(compare_data(operations.clone(), config.corrupt_check_interval_ms, host));
     if let Some(retention) = retention(config) {
         runtime.spawn(operations.clone().compact_automatically(retention));
     }
@@ -503,24 +497,6 @@ impl Addresses {
             "serving"
         );
     }
-}
-
-/// Compares this member's data with the other members' data. Stops this member if it differs from
-/// the majority, because its responses could not be trusted.
-async fn compare_data(operations: handlers::Server, interval_ms: u64, host: Host) {
-    let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
-    operations.clone().compare_data(interval).await;
-    let is_replica = operations.handle().status().replica;
-    let variable = if is_replica { "RAFT_ROLE" } else { "RAFT_REPLACES" };
-    let alarm = if operations.is_corrupt() { " (alarm CORRUPT)" } else { "" };
-    host.fail(
-        exit::DISK,
-        format!(
-            "this member's data differs from the majority's{alarm}, so it serves nothing. Keep its \
-             data directory for analysis, remove the member, and let a new one with an empty \
-             directory join under a new id (RAFT_JOIN, {variable})"
-        ),
-    );
 }
 
 /// How much history automatic compaction keeps, if the operator has turned it on.

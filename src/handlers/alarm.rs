@@ -130,7 +130,7 @@ impl Server {
         }
     }
 
-    fn is_member(&self, id: u64) -> bool {
+    pub(super) fn is_member(&self, id: u64) -> bool {
         self.handle().members().iter().any(|member| member.id.get() == id)
     }
 

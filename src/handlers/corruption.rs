@@ -15,7 +15,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use crate::kv::{AlarmKind, HashCheckRequest, HashCheckScan, HashReportRequest, Store};
+use crate::kv::{
+    ALARMS_MAX, Alarm, AlarmAction, AlarmKind, AlarmRequest, HashCheckRequest, HashCheckScan,
+    HashReportRequest, Store,
+};
 use crate::node::RequestError;
 use crate::os::timer::sleep_aligned;
 use crate::raft::Index;
@@ -29,17 +32,44 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of hashing the store, which is low-priority work.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
+/// The evidence that this member's data differs from the majority's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Divergence {
+    /// This process has hashed its store, and the majority has reported another hash.
+    HashDiffers,
+    /// An automatic alarm names this member. The data directory may be correct, because the member
+    /// may have been rebuilt since the alarm was raised.
+    AlarmOnly,
+}
+
 impl Server {
     /// Takes part in hash checks. While this member leads, it also starts a check every `interval`,
     /// if one is given. Returns when this member's data differs from the majority's.
     pub async fn compare_data(self, interval: Option<Duration>) {
+        self.wait_for_divergence(interval).await;
+    }
+
+    /// Like [`compare_data`](Self::compare_data), and returns the evidence.
+    pub(crate) async fn wait_for_divergence(&self, interval: Option<Duration>) -> Divergence {
         let (mut began, mut local_report) = (Instant::now(), None);
-        while !self.has_corruption_alarm() && !self.hash_differs(local_report).await {
+        loop {
+            // Read the alarm before the hashes. One log entry sets both, so the other order could
+            // see the alarm and miss the differing hash.
+            let has_alarm = self.has_corruption_alarm();
+            if self.hash_differs(local_report).await {
+                return Divergence::HashDiffers;
+            }
+            if has_alarm {
+                return Divergence::AlarmOnly;
+            }
             let committed = self.handle().status().commit;
             sleep_aligned(POLL_INTERVAL).await;
             let take_check = || self.handle().take_hash_check();
             if let Some(scan) = self.handle().store_gate().when_open(take_check).await {
                 local_report = self.report(scan).await;
+            }
+            if let Err(error) = self.raise_alarm_at_limit().await {
+                warn!(?error, "the members' data differs, but the alarm CORRUPT was not raised");
             }
             let due = interval.is_some_and(|interval| began.elapsed() >= interval);
             if due && self.handle().status().leader_confirmed {
@@ -50,6 +80,27 @@ impl Server {
                 }
             }
         }
+    }
+
+    /// On the leader, raises the `CORRUPT` alarm of a check without a majority, if the check could
+    /// not because [`ALARMS_MAX`] alarms are active. The new alarm replaces one for an unknown id.
+    async fn raise_alarm_at_limit(&self) -> Result<(), Error> {
+        let alarms = self.known_alarms();
+        let is_due = alarms.len() >= ALARMS_MAX
+            && self.handle().status().leader_confirmed
+            && !self.is_corrupt()
+            && self.handle().read_store(Store::has_no_majority_hash).await;
+        if !is_due {
+            return Ok(());
+        }
+        if let Some(alarm) = alarms.into_iter().find(|alarm| !self.is_member(alarm.member)) {
+            let clear = AlarmRequest { action: AlarmAction::Clear, alarm, automatic: false };
+            self.alarm(&Caller::member(), clear).await?;
+        }
+        let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
+        let raise = AlarmRequest { action: AlarmAction::Raise, alarm, automatic: true };
+        self.alarm(&Caller::member(), raise).await?;
+        Ok(())
     }
 
     /// The members that take part in a check: all voters, and the learners that have the log up to

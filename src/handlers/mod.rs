@@ -42,6 +42,7 @@ pub use auth::{
     Tokens, WatchOwner,
 };
 pub use compactor::Retention;
+pub(crate) use corruption::Divergence;
 pub use election::{LeaderKey, Observer, Won};
 pub use error::Error;
 pub use health::HealthMonitor;

@@ -46,8 +46,8 @@ impl HashCheck {
         }
         self.reports.entry(request.member).or_insert(request.hash);
         for member in self.diverged() {
-            // The insertion fails if `ALARMS_MAX` alarms are active. A diverged member still exits,
-            // because it also compares its own hash with the majority's.
+            // The insertion fails if `ALARMS_MAX` alarms are active. `handlers::corruption` covers
+            // that case.
             alarms.insert(Alarm { member, kind: AlarmKind::Corrupt }, true);
         }
     }
@@ -62,6 +62,11 @@ impl HashCheck {
         votes.into_iter().find(|(_, count)| *count >= quorum).map(|(hash, _)| hash)
     }
 
+    /// Whether all members have reported, and no hash has a majority.
+    pub(super) fn has_no_majority(&self) -> bool {
+        self.reports.len() == self.members.len() && self.agreed().is_none()
+    }
+
     /// The members whose hash differs from the majority's. Returns `[0]` (unknown member) if all
     /// have reported and there is no majority.
     fn diverged(&self) -> Vec<u64> {
@@ -70,7 +75,7 @@ impl HashCheck {
                 let diverged = self.reports.iter().filter(|(_, hash)| **hash != agreed);
                 diverged.map(|(member, _)| *member).collect()
             }
-            None if self.reports.len() == self.members.len() => vec![0],
+            None if self.has_no_majority() => vec![0],
             None => Vec::new(),
         }
     }

@@ -161,6 +161,11 @@ impl Store {
         self.hash_check.as_ref().filter(|latest| latest.id == check)?.agreed()
     }
 
+    /// Whether the latest hash check has ended without a majority for any hash.
+    pub(crate) fn has_no_majority_hash(&self) -> bool {
+        self.hash_check.as_ref().is_some_and(HashCheck::has_no_majority)
+    }
+
     /// The reason why the alarms forbid `command`. None if they allow it.
     pub fn refusal(&self, command: &Command) -> Option<Error> {
         self.alarms.refusal(command)

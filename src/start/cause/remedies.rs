@@ -66,7 +66,7 @@ impl Cause {
             remedy.or(When::MajorityIsLost, [Force]).or(When::NoMemberHasData, [RestoreBackup])
         };
         match self {
-            Self::Fenced(_, fence) => after_fence(config, fence),
+            Self::Fenced(id, fence) => after_fence(config, *id, fence),
             Self::Damaged(_) => Remedy::of(When::OthersHaveData, [NameMembersWithData])
                 .or(When::CopyExists, [Correct(Correction::WholeCopy)])
                 .or(When::NoMemberHasData, [RestoreBackup]),
@@ -286,7 +286,7 @@ fn as_new_member(config: &NodeConfig, id: Option<NodeId>, contacts: Vec<String>)
     actions
 }
 
-fn after_fence(config: &NodeConfig, fence: &Fence) -> Remedy {
+fn after_fence(config: &NodeConfig, id: NodeId, fence: &Fence) -> Remedy {
     let reporter = fence.reporter.iter().map(|reporter| reporter.address.clone());
     let contacts =
         if fence.contacts.is_empty() { reporter.collect() } else { fence.contacts.clone() };
@@ -319,6 +319,12 @@ fn after_fence(config: &NodeConfig, fence: &Fence) -> Remedy {
         FenceReason::Replaced => Remedy::of(When::ToJoinRestoredCluster, rejoin)
             .or(When::ToUndoRestore, keep(Party::OtherCluster))
             .see("\"An old machine after a restore\" in docs/recovery.md"),
+        // The member needs a new id, because a `CORRUPT` alarm may name its current id.
+        FenceReason::Diverged => {
+            let mut actions = vec![RemoveMembers(vec![id.get()])];
+            actions.extend(as_new_member(config, None, contacts));
+            Remedy::of(When::Always, actions)
+        }
         FenceReason::Unknown => Remedy::of(When::Always, rejoin),
     }
 }

@@ -306,6 +306,10 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
              the cluster that {directory} belongs to. {newer}, and this directory may be the only \
              copy of the writes after the backup"
         ),
+        FenceReason::Diverged => format!(
+            "this member's data differs from the majority's, so the member does not serve \
+             {directory}. Keep a copy of the directory for analysis"
+        ),
         FenceReason::Unknown => format!(
             "{} keeps this member from serving {directory}. The file is damaged, or was written \
              by a later release",

@@ -38,10 +38,12 @@ pub enum FenceReason {
     Replaced,
     /// The fence file cannot be parsed.
     Unknown,
+    /// The corruption check found that the member's data differs from the majority's.
+    Diverged,
 }
 
 impl FenceReason {
-    const NAMES: [(Self, &str); 8] = [
+    const NAMES: [(Self, &str); 9] = [
         (Self::Emptied, "emptied"),
         (Self::RolledBack, "rolled-back"),
         (Self::Superseded, "superseded"),
@@ -50,6 +52,7 @@ impl FenceReason {
         (Self::ClusterLeft, "cluster-left"),
         (Self::Replaced, "replaced"),
         (Self::Unknown, "unknown"),
+        (Self::Diverged, "diverged"),
     ];
 
     /// The reason's name in the fence file and in log messages.

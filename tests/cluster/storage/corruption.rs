@@ -5,6 +5,7 @@ use raft_node::kv::{ALARMS_MAX, Command, PutRequest};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
 use raft_node::proto::etcdserverpb::alarm_request::AlarmAction;
+use raft_node::storage::Fence;
 
 use crate::storage::versions::{Directory, killed};
 
@@ -13,7 +14,7 @@ const DISK: i32 = 74;
 /// Returns a killed cluster of three in which member 2 has a different value for the key `before`.
 pub(crate) async fn diverged() -> Cluster {
     let (mut cluster, cluster_id) = killed(Options::default().long_timeouts()).await;
-    alter(&mut cluster, cluster_id);
+    alter(&mut cluster, cluster_id, 2);
     cluster
 }
 
@@ -25,10 +26,37 @@ pub(crate) fn restart_with_hash_checks(cluster: &mut Cluster) {
     }
 }
 
-/// Changes the key `before` in the data directory of member 2, which must be stopped.
-fn alter(cluster: &mut Cluster, cluster_id: u64) {
-    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
-    Directory::open(&cluster.member(2).data_dir, cluster_id, 2).save_altered(Command::Put(put));
+/// Gives the key `before` a value of its own in the data directory of the stopped member `id`.
+fn alter(cluster: &mut Cluster, cluster_id: u64, id: u64) {
+    let value = format!("other {id}").into();
+    let put = PutRequest { key: "before".into(), value, ..PutRequest::default() };
+    Directory::open(&cluster.member(id).data_dir, cluster_id, id).save_altered(Command::Put(put));
+}
+
+fn is_fenced(cluster: &mut Cluster, id: u64) -> bool {
+    cluster.member(id).data_dir.join(Fence::FILE).exists()
+}
+
+/// Checks that only member 2 is fenced, and that it refuses to start while no other member runs.
+async fn assert_diverged_member_stays_down(cluster: &mut Cluster) {
+    assert_eq!([1, 2, 3].map(|id| is_fenced(cluster, id)), [false, true, false]);
+    for id in [1, 3] {
+        cluster.kill(id);
+    }
+    cluster.restart(2);
+    let end = cluster.member(2).exit(TIMEOUT).await;
+    let log = cluster.member(2).log();
+    assert_eq!(end.code(), Some(DISK), "{log}");
+    assert!(log.contains("etcdctl member remove 2"), "{log}");
+}
+
+/// The member ids in the `CORRUPT` alarms that member `id` lists.
+async fn corrupt_members(cluster: &mut Cluster, id: u64) -> Result<Vec<u64>, String> {
+    let client = cluster.new_client(id);
+    let request = pb::AlarmRequest { alarm: AlarmType::Corrupt.into(), ..Default::default() };
+    let response = client.timely(client.maintenance().alarm(request)).await;
+    let alarms = response.map_err(|status| status.to_string())?.alarms;
+    Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
 }
 
 /// The other members keep serving, and list a `CORRUPT` alarm for the diverged member.
@@ -96,10 +124,13 @@ async fn hash_check_detects_diverged_data_while_a_learner_is_down() {
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
 }
 
-/// Raises the alarm `kind` for each of `members` as a client. Then checks that a hash check stops
-/// the diverged member 2, and that the members 1 and 3 keep answering.
-async fn assert_only_diverged_member_exits(kind: AlarmType, members: impl Iterator<Item = u64>) {
-    let mut cluster = diverged().await;
+/// Raises the alarm `kind` for each of `members` as a client of the killed `cluster`. Then restarts
+/// the cluster with hash checks.
+async fn restart_with_alarms(
+    cluster: &mut Cluster,
+    kind: AlarmType,
+    members: impl Iterator<Item = u64>,
+) {
     for id in cluster.ids() {
         cluster.restart(id);
     }
@@ -118,18 +149,37 @@ async fn assert_only_diverged_member_exits(kind: AlarmType, members: impl Iterat
         cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
         cluster.restart(id);
     }
+}
+
+/// Raises the alarm `kind` for each of `members` as a client. Then checks that a hash check stops
+/// the diverged member 2, and that the members 1 and 3 keep answering.
+async fn assert_only_diverged_member_exits(kind: AlarmType, members: impl Iterator<Item = u64>) {
+    let mut cluster = diverged().await;
+    restart_with_alarms(&mut cluster, kind, members).await;
     let end = cluster.member(2).exit(TIMEOUT).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
     assert!(cluster.member(2).log().contains("differs from the majority"));
     for id in [1, 3] {
-        let client = cluster.new_client(id);
-        eventually("a matching member to list the alarms", async || {
-            let request = pb::AlarmRequest::default();
-            let response = client.timely(client.maintenance().alarm(request)).await;
-            response.map(drop).map_err(|status| status.to_string())
-        })
-        .await;
+        let list = async || corrupt_members(&mut cluster, id).await;
+        let corrupt = eventually("a matching member to list the alarms", list).await;
+        assert!(!corrupt.contains(&0), "a majority has the same hash");
     }
+    assert_diverged_member_stays_down(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_without_a_majority_raises_its_alarm_when_the_maximum_number_is_active() {
+    let (mut cluster, cluster_id) = killed(Options::default().long_timeouts()).await;
+    for id in [2, 3] {
+        alter(&mut cluster, cluster_id, id);
+    }
+    restart_with_alarms(&mut cluster, AlarmType::Nospace, (1..).take(ALARMS_MAX)).await;
+    eventually("the alarm CORRUPT that names no member", async || {
+        let corrupt = corrupt_members(&mut cluster, 1).await?;
+        if corrupt == [0] { Ok(()) } else { Err(format!("{corrupt:?}")) }
+    })
+    .await;
+    assert_eq!([1, 2, 3].map(|id| is_fenced(&mut cluster, id)), [false; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,7 +204,7 @@ async fn diverged_replica_exits_without_an_alarm() {
     cluster.client(2).surely_put("later", "it").await;
     let header = cluster.client(1).status().await.expect("a status").header.expect("a header");
     cluster.kill(2);
-    alter(&mut cluster, header.cluster_id);
+    alter(&mut cluster, header.cluster_id, 2);
     cluster.kill(1);
     cluster.member(1).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
     for id in [1, 2] {
@@ -165,4 +215,5 @@ async fn diverged_replica_exits_without_an_alarm() {
     assert!(cluster.member(2).log().contains("differs from the majority"));
     cluster.client(3).surely_put("after", "v").await;
     assert_eq!(cluster.status_page(1).await["alarms"], serde_json::json!([]));
+    assert_diverged_member_stays_down(&mut cluster).await;
 }

@@ -203,6 +203,7 @@ fn only_a_damaged_emptied_or_rolled_back_directory_is_rebuilt() {
         (fenced(FenceReason::Superseded), stays_fenced(FenceReason::Superseded)),
         (fenced(FenceReason::Contradicted), stays_fenced(FenceReason::Contradicted)),
         (fenced(FenceReason::ClusterLeft), stays_fenced(FenceReason::ClusterLeft)),
+        (fenced(FenceReason::Diverged), stays_fenced(FenceReason::Diverged)),
         (fenced(FenceReason::Unknown), stays_fenced(FenceReason::Unknown)),
     ] {
         check(&config, case(own), &home, &expected);
