@@ -32,11 +32,11 @@ pub(super) fn start(
     config: &NodeConfig,
     identity: &Identity,
     server: Server,
+    disk: RealDisk,
     host: Host,
-) -> Result<(), StartError> {
+) {
     let interval_ms = config.corrupt_check_interval_ms;
     let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
-    let disk = RealDisk::open(&config.data_dir)?;
     let remedies = Remedies::new(config, identity);
     runtime.spawn(async move {
         let message = match server.wait_for_divergence(interval).await {
@@ -50,7 +50,6 @@ pub(super) fn start(
         };
         host.fail(exit::DISK, message);
     });
-    Ok(())
 }
 
 /// The peer addresses at which a replacement for this member can join.

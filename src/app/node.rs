@@ -202,7 +202,7 @@ impl Assembly<'_> {
             metrics: Arc::clone(&metrics),
             remedies: Remedies::new(config, identity),
             host: host.clone(),
-            disk,
+            disk: disk.clone(),
             disk_space: links.disk_space.clone(),
             revisions: links.revisions,
             replies,
@@ -263,6 +263,7 @@ impl Assembly<'_> {
             replies: callers,
             reach,
             attributes,
+            disk,
             host: host.clone(),
         };
         let clients =

@@ -88,6 +88,7 @@ pub(super) struct ClientLinks {
     pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
     pub(super) reach: replica_lag::Reach,
     pub(super) attributes: Attributes,
+    pub(super) disk: RealDisk,
     pub(super) host: Host,
 }
 
@@ -224,7 +225,7 @@ impl Clients {
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
-        ClientLinks { peer_calls, tunnels, replies, reach, attributes, host }: ClientLinks,
+        ClientLinks { peer_calls, tunnels, replies, reach, attributes, disk, host }: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime(config.client_threads))?;
@@ -264,7 +265,7 @@ impl Clients {
         }
         guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations);
-        corruption::start(&runtime, config, identity, operations.clone(), host)?;
+        corruption::start(&runtime, config, identity, operations.clone(), disk, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         runtime.spawn(conditions::record(
             operations.clone(),
