@@ -80,7 +80,7 @@ async fn new_cluster_restores_saved_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_rejects_a_member_that_was_restored_from_a_different_snapshot() {
+async fn member_restored_from_a_different_snapshot_serves_only_the_data_of_the_majority() {
     let old = Cluster::start(Options::single()).await;
     let file = |name: &str| old.root().join(name);
     for name in ["first.db", "second.db"] {
@@ -94,11 +94,12 @@ async fn cluster_rejects_a_member_that_was_restored_from_a_different_snapshot() 
         cluster.member(id).start();
     }
     cluster.settled_among(&[1, 2]).await;
-    eventually("member 3 to refuse reads", async || {
-        let ids = cluster.client(3).value("key").await;
-        ids.map_or(Ok(()), |value| Err(format!("{value:?}")))
+    // Member 3 refuses reads until the others have rebuilt it, so its first answer must be right.
+    let first_answer = eventually("member 3 to answer a read", async || {
+        cluster.client(3).value("key").await.map_err(|status| status.to_string())
     })
     .await;
+    assert_eq!(first_answer.as_deref(), Some(&b"first.db"[..]));
     let value = cluster.client(1).value("key").await.expect("a read");
     assert_eq!(value.as_deref(), Some(&b"first.db"[..]));
 }
