@@ -52,6 +52,9 @@ rustdoc: rust-clients
 fuzz: rustdoc
 public-api: fuzz
 mutants: instructions
-histories: mutants clients
+small-sweeps: mutants
+
+# These suites run last, beside low-priority stages only. Their members keep every core busy, and
+# time out if they must share the cores with Kubernetes.
+histories: migration
 older-releases: histories
-small-sweeps: older-releases
