@@ -7,11 +7,12 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import time
 import urllib.request
+
+from ports import free_ports
 
 # The launcher of members.
 DRILL = os.environ.get("DRILL", "raft-drill")
@@ -40,14 +41,6 @@ def eventually(what, look):
             last = error
         time.sleep(0.02)
     raise AssertionError(f"waited {PATIENCE_S} s for {what}; last seen: {last!r}")
-
-
-def free_ports(count):
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
 
 
 class Cluster:

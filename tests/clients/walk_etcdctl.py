@@ -12,7 +12,8 @@ import sys
 import tempfile
 from types import SimpleNamespace
 
-from cluster import MEMBERS, Cluster, eventually, free_ports
+from cluster import MEMBERS, Cluster, eventually
+from ports import free_ports
 
 binary, *etcdctls = sys.argv[1:]
 

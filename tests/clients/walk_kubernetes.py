@@ -13,7 +13,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cluster import MEMBERS, Cluster, eventually, free_ports
+from cluster import MEMBERS, Cluster, eventually
+from ports import free_ports
 
 binary, programs = sys.argv[1:]
 TOKEN = "secret"

@@ -14,7 +14,8 @@ import sys
 import tempfile
 import urllib.request
 
-from cluster import MEMBERS, Cluster, eventually, free_ports
+from cluster import MEMBERS, Cluster, eventually
+from ports import free_ports
 
 binary, patroni, postgres = sys.argv[1:]
 # By release.

@@ -20,7 +20,8 @@ import urllib.request
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from cluster import PATIENCE_S, TIMING, eventually, free_ports
+from cluster import PATIENCE_S, TIMING, eventually
+from ports import free_ports
 
 BINARY, ETCDCTL, GO, RUST = sys.argv[1:]
 ROUND_ROBIN = [sys.executable, Path(__file__).resolve().parent / "rotation/round_robin.py"]

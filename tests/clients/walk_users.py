@@ -9,7 +9,8 @@ import subprocess
 import sys
 import tempfile
 
-from cluster import eventually, free_ports
+from cluster import eventually
+from ports import free_ports
 
 binary, etcd, *etcdctls = sys.argv[1:]
 
