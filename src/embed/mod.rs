@@ -219,7 +219,7 @@ impl Builder {
 /// Finds a free port. On Linux, also returns a socket that keeps the port reserved while the member
 /// is stopped. The socket does not listen, so the member can still bind the port, and connections
 /// are refused while the member is down.
-fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
+pub(crate) fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;

@@ -181,10 +181,7 @@ mod tests {
 
     #[tokio::test]
     async fn unreachable_collector_drops_traces_without_blocking() {
-        // Bind a port and close it again, to get an address where nothing listens.
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let addr = listener.local_addr().expect("bound").to_string();
-        drop(listener);
-        assert_eq!(export_two(&addr).await, (0, 2));
+        // Nothing listens on port 1. A closed ephemeral port could be assigned to a parallel test.
+        assert_eq!(export_two("127.0.0.1:1").await, (0, 2));
     }
 }

@@ -181,8 +181,15 @@ struct Member {
     entries_wait: Arc<Semaphore>,
 }
 
+/// Listeners whose ports stay reserved until the process ends, so that no parallel test is assigned
+/// the port of a member that is down.
 fn listeners(count: usize) -> Vec<TcpListener> {
-    (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect()
+    let listen = |_| {
+        let (addr, reservation) = crate::embed::reserve_port().unwrap();
+        std::mem::forget(reservation);
+        TcpListener::bind(addr).unwrap()
+    };
+    (0..count).map(listen).collect()
 }
 
 /// Listens on the address of a killed member, once its runtime has closed all sockets.
