@@ -148,7 +148,7 @@ impl Follower {
 /// The state of a campaign for pre-votes or votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Candidacy {
-    /// The first answer of each voter.
+    /// The first answer of each voter. A refusal is removed when its voter is asked again.
     pub(super) votes: BTreeMap<NodeId, bool>,
     /// Ticks since the vote requests were sent.
     pub(super) elapsed_ticks: u32,

@@ -304,6 +304,9 @@ impl RaftNode {
         if !granted {
             self.inquire_about(request);
             self.send(candidate, body);
+            if pre_vote && self.has_priority_over(request) {
+                self.repeat_refused_pre_vote(candidate);
+            }
             return;
         }
         if pre_vote {
@@ -377,6 +380,20 @@ impl RaftNode {
             mark(Mark::RivalOutranked);
         }
         has_priority_over
+    }
+
+    /// Asks an outranked `rival` for its pre-vote again, if the rival has refused before. The
+    /// rival's own campaign shows that it no longer hears a leader.
+    ///
+    /// Example: leader 1 crashes, and member 2 notices first. Member 3 refuses member 2, then
+    /// notices too, and is outranked. Without a second request, both would wait for a retry.
+    fn repeat_refused_pre_vote(&mut self, rival: NodeId) {
+        let Some(candidacy) = self.role.candidacy_mut() else { return };
+        if candidacy.votes.get(&rival) == Some(&false) {
+            candidacy.votes.remove(&rival);
+            let body = Body::RequestVote { last: self.log.last(), pre_vote: true, transfer: false };
+            self.send_as(self.term.next(), rival, body);
+        }
     }
 
     /// Postpones this member's own campaign after it granted a pre-vote, to let the candidate win.
