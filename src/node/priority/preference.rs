@@ -100,8 +100,11 @@ impl Preference {
         let is_present = seen.is_ready && seen.elapsed < self.absence_max;
         let is_same_term = std::mem::replace(&mut self.term, seen.term) == seen.term;
         self.absent = if is_present { Duration::ZERO } else { self.absent + seen.elapsed };
-        self.stable =
-            if is_present && is_same_term { self.stable + seen.elapsed } else { Duration::ZERO };
+        // The wait restarts when leadership ends, even within a term. Otherwise a leader that was
+        // just cut off would be due to request leadership from itself.
+        let has_stopped_leading = self.state == State::Leading && !seen.leads;
+        let is_stable = is_present && is_same_term && !has_stopped_leading;
+        self.stable = if is_stable { self.stable + seen.elapsed } else { Duration::ZERO };
         self.state = match self.state {
             _ if seen.leads => State::Leading,
             _ if seen.transfers > self.transfers && seen.was_outranked => {
@@ -266,6 +269,16 @@ mod tests {
     #[test]
     fn high_priority_member_requests_leadership_again_after_being_deposed() {
         let mut preference = leading();
+        assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
+    }
+
+    #[test]
+    fn time_as_leader_does_not_count_towards_the_next_leadership_request() {
+        let mut preference = leading();
+        // A leader that is cut off stays ready for a moment after it has missed a confirmation.
+        assert_eq!(requests(&mut preference, FOLLOWS, 2), [0; 0]);
+        requests(&mut preference, UNREADY, 5);
+        assert!(preference.is_waiting());
         assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
     }
 
