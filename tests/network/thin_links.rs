@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use harness::steps::console::doctor_says;
-use harness::{Cluster, within};
+use harness::{Cluster, despite_stalls, within};
 use tokio::task::JoinHandle;
+use tonic::Status;
 
 use crate::namespaces::Namespaces;
 use crate::wire::Way;
@@ -15,8 +16,8 @@ const NEW: u64 = 4;
 const TRANSFER_MAX: Duration = Duration::from_mins(5);
 
 /// Starts a cluster, stores the given number of 500 kB values, and keeps writing in a background
-/// task. The leader retains 4 MiB of its log.
-async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinHandle<()>) {
+/// task, which ends with the error of the first failed write. The leader retains 4 MiB of its log.
+async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinHandle<Status>) {
     let way =
         Way { delay: Duration::from_millis(100), bytes_per_s: Some(125_000), ..Way::default() };
     namespaces.use_small_packets(NEW);
@@ -29,26 +30,48 @@ async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinH
     }
     let writer = tokio::spawn(async move {
         loop {
-            client.put("small", vec![7; 500]).await.expect("the voters take writes");
+            if let Err(status) = client.put("small", vec![7; 500]).await {
+                return status;
+            }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
     (cluster, writer)
 }
 
-/// Waits until the new member is ready. Returns how many snapshot transfers were started.
-async fn arrives(cluster: &mut Cluster) -> usize {
+/// Waits until the new member is ready, and stops `writer`. Returns an error if a write or a
+/// transfer failed, or if the number of snapshot transfers differs from `snapshots`. A host stall
+/// can cause each of these errors, because it causes an election.
+async fn catches_up(
+    cluster: &mut Cluster,
+    writer: JoinHandle<Status>,
+    snapshots: usize,
+) -> Result<(), String> {
     within(TRANSFER_MAX, "the new member to be ready", async || {
         cluster.member(NEW).assert_runs();
-        cluster.client(NEW).serves("ready").await.then_some(()).ok_or_else(String::new)
+        let is_over = writer.is_finished() || cluster.client(NEW).serves("ready").await;
+        is_over.then_some(()).ok_or_else(String::new)
     })
     .await;
+    writer.abort();
     let logs = [1, 2, 3].map(|id| cluster.member(id).log()).concat();
-    assert!(!logs.contains("snapshot not sent"), "{logs}");
-    logs.matches("sending a snapshot").count()
+    match writer.await {
+        Ok(status) => return Err(format!("a write failed: {status}\n{logs}")),
+        Err(error) => assert!(error.is_cancelled(), "{error}"),
+    }
+    if logs.contains("snapshot not sent") || logs.matches("sending a snapshot").count() != snapshots
+    {
+        return Err(format!("expected {snapshots} snapshot transfers and no failed one\n{logs}"));
+    }
+    Ok(())
 }
 
+/// A new member with the given role catches up from one snapshot, while the voters take writes.
 pub async fn snapshot(role: &str) {
+    despite_stalls(async || snapshot_arrives(role).await).await;
+}
+
+async fn snapshot_arrives(role: &str) -> Result<(), String> {
     let namespaces = Namespaces::new(4);
     let (mut cluster, writer) = busy_cluster(&namespaces, 12).await;
     cluster.join(NEW, &[1], &[("RAFT_ROLE", role)]);
@@ -56,19 +79,20 @@ pub async fn snapshot(role: &str) {
     for id in [NEW, leader] {
         doctor_says(cluster.member(id), 1, "of a snapshot of at most").await;
     }
-    assert_eq!(arrives(&mut cluster).await, 1);
-    assert!(!writer.is_finished(), "a write has failed");
-    writer.abort();
+    catches_up(&mut cluster, writer, 1).await
 }
 
 /// A replica catches up from the log and forwards a large write, although each such message takes
 /// longer than the ping timeout.
 pub async fn log() {
+    despite_stalls(log_arrives).await;
+}
+
+async fn log_arrives() -> Result<(), String> {
     let namespaces = Namespaces::new(4);
     let (mut cluster, writer) = busy_cluster(&namespaces, 5).await;
     cluster.join(NEW, &[1], &[("RAFT_ROLE", "replica")]);
-    assert_eq!(arrives(&mut cluster).await, 0);
-    writer.abort();
+    catches_up(&mut cluster, writer, 0).await?;
     // Ignore the result: the request may time out before the committed entry returns to the
     // replica.
     drop(cluster.client(NEW).put("forwarded", vec![7; 500_000]).await);
@@ -77,4 +101,5 @@ pub async fn log() {
         value.map(drop).ok_or_else(String::new)
     })
     .await;
+    Ok(())
 }
