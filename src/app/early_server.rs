@@ -1,4 +1,4 @@
-//! Serves the client port during startup, before the node exists.
+//! Serves the client port while no node exists: during startup, and while a fence is retried.
 //!
 //! The real services run on a [`Handle`] without a driver and without data. So the member is alive
 //! but not ready, requests for data fail with `UNAVAILABLE`, and the operator advice in the status
@@ -30,6 +30,7 @@ use super::peer_calls::CallsByTransport;
 use super::scrape::scrape;
 use super::serve::{allowed_names, client_port, json_routes, schemes};
 use super::settings::{REQUESTS_MAX, VERSIONS, first_status, limits, new_metrics};
+use super::tasks::fencing::RETRY_NOTICE;
 
 /// How often the watchdog is fed, and the reported startup status is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,12 +38,13 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long in-flight requests may take to finish when a phase ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A step of the start.
+/// A step in which the member has no node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Phase {
     Identify,
     FindCluster(NodeId),
     Open(NodeId),
+    WriteFence(NodeId),
 }
 
 impl Phase {
@@ -52,6 +54,7 @@ impl Phase {
         match self {
             Self::Identify | Self::FindCluster(_) => Duration::from_millis(750),
             Self::Open(_) => Duration::from_secs(1),
+            Self::WriteFence(_) => Duration::ZERO,
         }
     }
 
@@ -60,7 +63,7 @@ impl Phase {
     /// fail.
     fn protocols(self) -> api::Protocols {
         match self {
-            Self::Identify | Self::FindCluster(_) => api::Protocols::All,
+            Self::Identify | Self::FindCluster(_) | Self::WriteFence(_) => api::Protocols::All,
             Self::Open(_) => api::Protocols::Http1,
         }
     }
@@ -75,6 +78,7 @@ impl Phase {
             Self::Identify => "waits to learn its id from the other members",
             Self::FindCluster(_) => "looks for its cluster, or reads the backup to restore",
             Self::Open(_) => "reads its data directory",
+            Self::WriteFence(_) => RETRY_NOTICE,
         }
     }
 }
@@ -148,7 +152,7 @@ impl Parts {
         let Self { config, security, listeners, phase, awaited } = self;
         let id = match phase {
             Phase::Identify => NodeId::from(config.node_id),
-            Phase::FindCluster(id) | Phase::Open(id) => id,
+            Phase::FindCluster(id) | Phase::Open(id) | Phase::WriteFence(id) => id,
         };
         let (requests, requested) = mpsc::channel(REQUESTS_MAX);
         let (_status, statuses) = watch::channel(Arc::new(first_status(&config, id, 0)));

@@ -13,7 +13,6 @@ use crate::kv::Machine;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::priority::Priority;
-use crate::node::survey::Verdict;
 use crate::node::workers::staging::Staging;
 use crate::node::{DiskSpace, Engine, EntryTimes, Event, Handle, Members, ReplyChannels, Status};
 use crate::os::threads::{end_runtime, runtime};
@@ -33,6 +32,7 @@ use super::settings::{
     REQUESTS_MAX, engine_config, first_status, limits, members, new_metrics, tick,
     write_memory_bytes,
 };
+use super::tasks::fencing::StopReason;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::app::tasks::replica_lag::Reach;
@@ -51,7 +51,7 @@ pub(super) const TUNNELS_MAX: usize = 16;
 /// A running node.
 pub struct Node {
     pub(super) handle: Handle,
-    verdict: watch::Receiver<Option<Verdict>>,
+    stop_reason: watch::Receiver<Option<StopReason>>,
     metrics: Arc<Metrics>,
     pub(super) clients: Clients,
     /// Clones of the client listeners. They keep the port open while the member restarts its node
@@ -165,7 +165,8 @@ impl Assembly<'_> {
         let metrics = Arc::new(new_metrics(config, id));
         survey.forms_at_once = host.is_private();
         let left = survey.lineage.ancestry.forces.iter().map(|force| force.left).collect();
-        let (survey, verdict) = SurveyParts::new(config, survey, disk.clone());
+        let (report_stop, stop_reason) = watch::channel(None);
+        let survey = SurveyParts::new(config, survey, disk.clone(), report_stop.clone());
 
         // Read these values now, because the state machine moves into the handle below.
         let reach = Reach { last: replayed.wal.last().index, applied: replayed.applied.index };
@@ -265,12 +266,13 @@ impl Assembly<'_> {
             attributes,
             disk,
             host: host.clone(),
+            stop_reason: report_stop,
         };
         let clients =
             Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
         Ok(Node {
             handle,
-            verdict,
+            stop_reason,
             metrics,
             clients,
             spare_listeners,
@@ -302,25 +304,25 @@ impl Node {
     }
 
     /// Waits until this node must stop because it was removed or fenced, and returns the reason.
-    pub(super) async fn verdict(&self) -> Verdict {
-        let (mut status, mut verdict) = (self.handle.watch_status(), self.verdict.clone());
+    pub(super) async fn stop_reason(&self) -> StopReason {
+        let (mut status, mut reason) = (self.handle.watch_status(), self.stop_reason.clone());
         tokio::select! {
-            Ok(_) = status.wait_for(|status| status.removed) => Verdict::Removed,
-            Ok(verdict) = verdict.wait_for(Option::is_some) => verdict.clone().expect("just seen"),
+            Ok(_) = status.wait_for(|status| status.removed) => StopReason::Removed,
+            Ok(reason) = reason.wait_for(Option::is_some) => reason.clone().expect("just seen"),
             else => std::future::pending().await,
         }
     }
 
-    /// Like [`verdict`](Self::verdict), and calls `on_leader` when the node first knows a leader.
-    pub(super) async fn verdict_after(&self, on_leader: impl FnOnce()) -> Verdict {
+    /// Like [`Self::stop_reason`], and calls `on_leader` when the node first knows a leader.
+    pub(super) async fn stop_reason_after(&self, on_leader: impl FnOnce()) -> StopReason {
         let mut status = self.handle.watch_status();
         let has_leader = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
         tokio::select! {
             biased;
             true = has_leader => on_leader(),
-            verdict = self.verdict() => return verdict,
+            reason = self.stop_reason() => return reason,
         }
-        self.verdict().await
+        self.stop_reason().await
     }
 
     /// The handle to send requests to the node.

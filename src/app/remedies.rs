@@ -17,6 +17,8 @@ use crate::start::remedy::{Action, Remedy, When};
 use crate::start::{Identity, StartError};
 use crate::storage;
 
+use super::tasks::fencing::UnwrittenFence;
+
 /// The instruction for the operator if a later release wrote the data.
 const LATER_RELEASE: &str = "Start the release that wrote the data, or a later one";
 
@@ -49,6 +51,16 @@ impl Remedies {
             (None, StartError::Recovery(error)) => self.on_replay(error),
             (None, _) => error.to_string(),
         }
+    }
+
+    /// The last message of a member that ends without its fence on disk.
+    pub(super) fn on_unwritten_fence(&self, unwritten: &UnwrittenFence) -> String {
+        format!(
+            "could not write the fence file: {}. Do not start this member again with this data \
+             directory, because it would serve wrong data. The reason for the fence: {}",
+            unwritten.error,
+            self.on_start(&StartError::Fenced(unwritten.fence.clone()))
+        )
     }
 
     /// The cause and the remedy for a failed replay.

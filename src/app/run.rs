@@ -9,17 +9,18 @@ use tracing::{error, info, warn};
 use crate::app::tasks::memory;
 use crate::config::{Config, NodeConfig};
 use crate::net::listener::raise_descriptor_limit;
-use crate::node::survey::Verdict;
 use crate::output::{exit, log};
 use crate::start::cause::Cause;
 use crate::start::file_system::RealFileSystem;
 use crate::start::{Identity, StartError, pod, security};
 
 use super::host::Host;
+use super::node::Node;
 use super::remedies::Remedies;
 use super::settings::{VERSIONS, write_memory_bytes};
 use super::signals::Signals;
 use super::starter::{Abort, Starter, Wait};
+use super::tasks::fencing::{RETRY_NOTICE, StopReason, UnwrittenFence};
 
 /// Like [`run_full`], but fails if a variable is set that `Config` cannot represent.
 pub fn run(config: &Config) -> ExitCode {
@@ -79,26 +80,52 @@ fn run_member(starter: &mut Starter, signals: &mut Signals) -> Result<(), StartE
                 return Ok(());
             }
         };
+        let record_service = || pod::record_service(&RealFileSystem, config);
         // Keep this wait outside of `info!`: the macro does not evaluate its arguments if the log
         // level is off.
-        match signals.wait(node.verdict_after(|| pod::record_service(&RealFileSystem, config))) {
+        match signals.wait(node.stop_reason_after(record_service)) {
             Err(signal) => info!(signal, "stopping"),
-            Ok(Verdict::Removed) => {
+            Ok(StopReason::Removed) => {
                 info!("{}", Cause::Removed.explain(config));
                 pod::record_removal(&RealFileSystem, config, starter.identity.node_id())?;
             }
-            Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
+            Ok(StopReason::Rebuild(fence)) => {
                 starter.abandon(node, fence)?;
                 continue;
             }
             // Exit without a graceful shutdown, because a fenced member must send nothing more.
-            Ok(Verdict::Fenced(fence)) => {
+            Ok(StopReason::Fenced(fence)) => {
                 fatal(config, &starter.identity, &StartError::Fenced(fence))
+            }
+            Ok(StopReason::FenceUnwritten(unwritten)) => {
+                exit_once_fenced(starter, node, unwritten, signals)
             }
         }
         node.stop(Duration::from_millis(config.shutdown_grace_ms));
         info!("stopped");
         return Ok(());
+    }
+}
+
+/// Stops `node`, and exits when the disk has accepted the fence or a signal arrives.
+fn exit_once_fenced(
+    starter: &Starter,
+    node: Node,
+    unwritten: UnwrittenFence,
+    signals: &mut Signals,
+) -> ! {
+    let message = Remedies::new(starter.config, &starter.identity).on_unwritten_fence(&unwritten);
+    error!(
+        error = unwritten.error,
+        reason = unwritten.fence.reason.as_str(),
+        "this member {RETRY_NOTICE}"
+    );
+    let _probes = starter.serve_probes_only(node).inspect_err(|error| {
+        warn!(%error, "health probes get no response while this member writes its fence file");
+    });
+    match signals.wait(unwritten.retry_until_written()) {
+        Ok(()) => fatal(starter.config, &starter.identity, &StartError::Fenced(unwritten.fence)),
+        Err(_signal) => exit::fatal(exit::DISK, &message),
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::TryFutureExt;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tonic::service::Routes;
 use tracing::{error, info};
 
@@ -50,6 +50,7 @@ use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::snapshots::Transfers;
+use super::tasks::fencing::StopReason;
 use super::{acceptance, authentication, corruption};
 use crate::app::tasks::survey::{self, SurveyParts};
 use crate::app::tasks::{
@@ -90,6 +91,7 @@ pub(super) struct ClientLinks {
     pub(super) attributes: Attributes,
     pub(super) disk: RealDisk,
     pub(super) host: Host,
+    pub(super) stop_reason: watch::Sender<Option<StopReason>>,
 }
 
 /// The thread of the driver, the transport and the peer port.
@@ -225,9 +227,10 @@ impl Clients {
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
-        ClientLinks { peer_calls, tunnels, replies, reach, attributes, disk, host }: ClientLinks,
+        links: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
+        let ClientLinks { peer_calls, attributes, disk, host, stop_reason, .. } = links;
         let runtime = runtime(clients_runtime(config.client_threads))?;
         let addresses = Addresses::of(&listeners);
         let ClientListeners { sockets, metrics: for_metrics } = listeners;
@@ -235,8 +238,8 @@ impl Clients {
         let names = allowed_names(config);
         runtime.spawn(publish::publish(handle.clone(), attributes, config.role.joins_as_replica));
         preferred_leader::start(&runtime, config, handle, &peer_calls);
-        replica_lag::start(&runtime, config, handle, reach);
-        let handle = start_batchers(&runtime, handle, replies, metrics);
+        replica_lag::start(&runtime, config, handle, links.reach);
+        let handle = start_batchers(&runtime, handle, links.replies, metrics);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());
         let progress_interval = Duration::from_millis(config.watch_progress_interval_ms);
@@ -265,7 +268,7 @@ impl Clients {
         }
         guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations);
-        corruption::start(&runtime, config, identity, operations.clone(), disk, host);
+        corruption::start(&runtime, config, identity, operations.clone(), disk, host, stop_reason);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         runtime.spawn(conditions::record(
             operations.clone(),
@@ -295,7 +298,7 @@ impl Clients {
         addresses.log(config, identity);
         let clients = addresses.clients.into_iter().map(|(address, _)| address).collect();
         runtime.spawn(readiness::announce(config, handle, clients));
-        Ok(Self::serve(runtime, service, incoming, tunnels, accepted, traces)?)
+        Ok(Self::serve(runtime, service, incoming, links.tunnels, accepted, traces)?)
     }
 
     fn serve(

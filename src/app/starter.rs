@@ -17,6 +17,7 @@ use super::authentication;
 use super::early_server::{EarlyServer, Phase};
 use super::host::Host;
 use super::node::Node;
+use super::stop::Shutdown;
 
 /// Blocks on a future until it completes or a signal interrupts it. The start uses this for the
 /// steps that may wait for other members indefinitely.
@@ -125,6 +126,15 @@ impl<'a> Starter<'a> {
     pub(super) fn abandon(&mut self, mut node: Node, fence: Fence) -> Result<(), StartError> {
         self.listeners = node.spare_listeners.take();
         self.start.on_fence(fence, node.abandon())
+    }
+
+    /// Stops a node whose fence is not on disk. The returned server reports the member as alive but
+    /// not ready, because a failed liveness probe would restart the process.
+    pub(super) fn serve_probes_only(&self, mut node: Node) -> Result<EarlyServer, StartError> {
+        let listeners = node.spare_listeners.take();
+        node.end(Shutdown::Abrupt);
+        let phase = Phase::WriteFence(self.identity.node_id());
+        EarlyServer::start(self.config, &self.security, &self.host, listeners.as_ref(), phase)
     }
 }
 

@@ -11,7 +11,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::config::NodeConfig;
 use crate::node::Handle;
-use crate::node::survey::Verdict;
 use crate::os::sync::MutexExt;
 use crate::os::threads::{runtime, start_thread};
 use crate::start::StartError;
@@ -21,6 +20,7 @@ use super::node::Node;
 use super::remedies::Remedies;
 use super::starter::{Abort, Starter, Wait};
 use super::stop::Shutdown;
+use super::tasks::fencing::StopReason;
 
 /// An embedded member's stop waits this long for the transfer of leadership and for the requests in
 /// progress.
@@ -152,8 +152,8 @@ impl Run {
     fn member(&mut self, starter: &mut Starter, mut node: Node) -> Result<(), String> {
         let remedies = Remedies::new(starter.config, &starter.identity);
         loop {
-            let end = match self.wait(node.verdict()) {
-                Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
+            let end = match self.wait(node.stop_reason()) {
+                Ok(StopReason::Rebuild(fence)) => {
                     self.presence.set(State::Changing);
                     let abandoned = starter.abandon(node, fence).map_err(Abort::Failed);
                     let may_rebuild = true;
@@ -165,8 +165,13 @@ impl Run {
                     self.presence.set(State::Up(Box::new(node.handle().clone())));
                     continue;
                 }
-                Ok(Verdict::Fenced(fence)) => Err(remedies.on_start(&StartError::Fenced(fence))),
-                Ok(Verdict::Removed) => Ok(GRACEFUL),
+                Ok(StopReason::Fenced(fence)) => Err(remedies.on_start(&StartError::Fenced(fence))),
+                // An embedded member fails without a retry, because nothing restarts it
+                // automatically.
+                Ok(StopReason::FenceUnwritten(unwritten)) => {
+                    Err(remedies.on_unwritten_fence(&unwritten))
+                }
+                Ok(StopReason::Removed) => Ok(GRACEFUL),
                 Err(end) => end,
             };
             self.presence.set(State::Changing);

@@ -12,9 +12,10 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
-use tracing::{error, warn};
+use tracing::warn;
 
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
+use crate::app::tasks::fencing::{self, StopReason};
 use crate::config::NodeConfig;
 use crate::node::survey::{
     Due, Finding, Lineage, Local, Participation, Report, ReportSource, SURVEY_RETRY_MS, Settings,
@@ -68,19 +69,18 @@ pub(crate) struct SurveyParts {
     config: NodeConfig,
     settings: Settings,
     disk: RealDisk,
-    verdict: watch::Sender<Option<Verdict>>,
+    stop_reason: watch::Sender<Option<StopReason>>,
 }
 
 impl SurveyParts {
-    /// Creates the survey task's inputs for the member whose directory is `disk`. Also returns the
-    /// receiver for the survey's verdict.
+    /// Creates the survey task's inputs for the member whose directory is `disk`.
     pub(crate) fn new(
         config: &NodeConfig,
         settings: Settings,
         disk: RealDisk,
-    ) -> (Self, watch::Receiver<Option<Verdict>>) {
-        let (verdict, decided) = watch::channel(None);
-        (Self { config: config.clone(), settings, disk, verdict }, decided)
+        stop_reason: watch::Sender<Option<StopReason>>,
+    ) -> Self {
+        Self { config: config.clone(), settings, disk, stop_reason }
     }
 }
 
@@ -158,7 +158,7 @@ async fn run(
     mut calls: mpsc::Receiver<Call>,
     mut links: mpsc::Receiver<LinkEvent>,
 ) -> Option<()> {
-    let SurveyParts { config, settings, disk, verdict } = parts;
+    let SurveyParts { config, settings, disk, stop_reason } = parts;
     let stored = settings.lineage.clone();
     let began = Instant::now();
     let mut task = Task {
@@ -207,7 +207,7 @@ async fn run(
         task.report_stall(&local);
     }
     drop((calls, links));
-    verdict.send_replace(task.end().await);
+    stop_reason.send_replace(Some(task.end().await?));
     Some(())
 }
 
@@ -408,19 +408,16 @@ impl Task {
     /// Returns the reason why this member must stop. If the member is fenced, first saves the fence
     /// to disk. If its data directory is superseded or rolled back, also reports that to the other
     /// members.
-    async fn end(mut self) -> Option<Verdict> {
-        let verdict = self.survey.verdict()?.clone();
-        let Verdict::Fenced(fence) = verdict.clone() else { return Some(verdict) };
-        let disk = self.disk.clone();
-        let written = off_loop(move || fence.write(&disk).map_err(std::io::Error::other)).await;
-        if let Err(error) = written {
-            error!(
-                %error,
-                "could not write the fence file, which marks this data directory as unusable: \
-                 after a restart, the member would serve its data again"
-            );
-        }
-        let local = self.local(LATEST).await?;
+    async fn end(mut self) -> Option<StopReason> {
+        let fence = match self.survey.verdict()? {
+            Verdict::Removed => return Some(StopReason::Removed),
+            Verdict::Fenced(fence) => fence.clone(),
+        };
+        // Read the log again, because a write may have arrived before the engine stopped.
+        let local = self.local(LATEST).await;
+        let is_unused = local.as_ref().is_some_and(Local::is_unused);
+        let reason = fencing::record(fence, &self.disk, is_unused).await;
+        let Some(local) = local else { return Some(reason) };
         let local_report = self.survey.report(&local);
         if local_report.superseded_by.is_some() || local_report.is_rolled_back {
             self.exchanges.clear();
@@ -430,7 +427,7 @@ impl Task {
             }
             drop(tokio::time::timeout(FINAL_REPORT_TIMEOUT, self.exchanges.count()).await);
         }
-        Some(verdict)
+        Some(reason)
     }
 }
 

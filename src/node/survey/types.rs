@@ -107,7 +107,7 @@ pub struct Local {
 
 impl Local {
     /// Whether the directory certainly holds no client data, not even in unapplied entries.
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         !self.log.has_history() || (self.log.is_applied && self.is_store_unused)
     }
 }

@@ -54,6 +54,11 @@ impl<P: Platform> Start<'_, P> {
                 identity.is_launched,
             );
         }
+        // Write a fence that the node has postponed, now that a late write is ruled out. Ignore a
+        // failure, because the rebuild needs only the fence in memory.
+        if !has_writes && runner.facts.held.own.fence.is_none() {
+            drop(fence.write(&runner.disk()?));
+        }
         let own = &mut runner.facts.held.own;
         own.fence = Some(fence);
         own.has_late_writes = has_writes;

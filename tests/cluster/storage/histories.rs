@@ -72,7 +72,7 @@ pub async fn assert_fenced(member: &mut Member, why: &str) {
 }
 
 /// Members 1 and 2 lose their disks while member 3 is down, and start again.
-async fn emptied_without_the_third(options: Options) -> Cluster {
+pub async fn emptied_without_the_third(options: Options) -> Cluster {
     let mut cluster = Cluster::start(options).await;
     cluster.client(3).surely_put("only", "here").await;
     for id in [3, 2, 1] {

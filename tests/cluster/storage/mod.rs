@@ -13,4 +13,5 @@ pub mod lost_majority;
 mod outsiders;
 mod single_acts;
 pub mod snapshots;
+mod unwritten_fences;
 pub mod versions;
