@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use harness::{Cluster, Options, eventually, http};
 use raft_node::storage::Fence;
 
-use super::corruption::{diverged, restart_with_hash_checks};
+use super::corruption::diverged;
 use super::histories::{assert_fenced, emptied_without_the_third};
 
 /// Makes each fence write of member `id` fail, even for root, by putting a directory at the path of
@@ -43,7 +43,11 @@ async fn assert_alive_without_serving(cluster: &mut Cluster, id: u64) {
 async fn diverged_member_exits_only_after_the_disk_accepts_its_fence() {
     let mut cluster = diverged().await;
     let obstacle = block_fence(&mut cluster, 2);
-    restart_with_hash_checks(&mut cluster);
+    for id in cluster.ids() {
+        // A member polls every second, and must see a check's result before the next check begins.
+        cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "5000");
+        cluster.restart(id);
+    }
     assert_alive_without_serving(&mut cluster, 2).await;
     cluster.settled_among(&[1, 3]).await;
     cluster.client(1).surely_put("after", "v").await;
