@@ -56,8 +56,9 @@ impl Remedies {
     /// The last message of a member that ends without its fence on disk.
     pub(super) fn on_unwritten_fence(&self, unwritten: &UnwrittenFence) -> String {
         format!(
-            "could not write the fence file: {}. Do not start this member again with this data \
-             directory, because it would serve wrong data. The reason for the fence: {}",
+            "could not write the fence file: {}. Do not start this member again except by the \
+             steps below, because it would serve wrong data. Skip a step that deletes the fence \
+             file. The reason for the fence: {}",
             unwritten.error,
             self.on_start(&StartError::Fenced(unwritten.fence.clone()))
         )

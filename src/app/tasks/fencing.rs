@@ -19,8 +19,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a member does while it retries, worded as a sentence without its subject.
 pub(crate) const RETRY_NOTICE: &str = "has stopped serving its data, but cannot write the fence \
-    file. Do not restart the member, because it would serve wrong data. Make its data directory \
-    writable, or stop the member. In both cases, follow its last log line";
+    file. Do not restart the member, because it would serve wrong data. Fix the disk error that \
+    its log names, or stop the member. In both cases, follow its last log line. See \"When a \
+    member stops itself\" in docs/recovery.md";
 
 /// Why a node must stop, as its tasks report to the thread that owns the node.
 #[derive(Clone, Debug)]

@@ -335,7 +335,7 @@ fn newer(fence: &Fence) -> &'static str {
         Some(Newer::There) => "The other side has the newer data",
         Some(Newer::Here | Newer::Unknown) => {
             "It is not known which side has the newer data (`raft-node inspect` shows each \
-             directory's revision and keys)"
+             directory's last log entry)"
         }
         None => {
             "An earlier release wrote this fence, perhaps because of another cluster (see \

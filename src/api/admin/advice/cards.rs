@@ -25,10 +25,11 @@ pub(super) const NO_QUORUM: Card = Card {
     title: "This member reaches no quorum",
     effect: "Writes and linearizable reads fail at this member. If the others run and reach each \
              other, they still serve their own clients.",
-    remedy: "Start the members that are down, with their own data directories. If they run, read \
-             their logs, and check the network. If their addresses have changed, give each member \
-             its peers' new addresses in RAFT_PEER_OVERRIDES. Only if a majority has lost its data \
-             for good, force a new cluster or restore a backup.",
+    remedy: "Start the members that are down, with their own data directories, unless a member's \
+             last log line forbids that. If they run, read their logs, and check the network. If \
+             their addresses have changed, give each member its peers' new addresses in \
+             RAFT_PEER_OVERRIDES. Only if a majority has lost its data for good, force a new \
+             cluster or restore a backup.",
     command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftquorumlost",
 };
@@ -60,12 +61,12 @@ pub(super) const WAITING: Card = Card {
 pub(super) const STARTING: Card = Card {
     kind: "starting",
     severity: Severity::Critical,
-    title: "This member has not started yet",
+    title: "This member is not serving",
     effect: "This member refuses all requests for data.",
     remedy: "If the member is loading its data directory, wait. If it is waiting for something \
              else, follow the steps in the finding.",
     command: None,
-    manual: "docs/recovery.md#a-lost-or-damaged-disk",
+    manual: "docs/recovery.md",
 };
 
 pub(super) const NOSPACE: Card = Card {
