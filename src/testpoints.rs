@@ -324,6 +324,7 @@ instruments! {
         EmptyInitialMemberClaimed = "an empty initial member joins a cluster listing its address",
         FamilyIgnored = "a restored cluster replaces one with another token",
         FamilyNotLearned = "members that joined do not know their cluster's plain id",
+        DataBeforeLineage = "an empty member receives data before it stores the founding time",
         RestoreYields = "a restored cluster yields to an old directory",
         AccidentStands = "emptied members of a restored cluster go on as a cluster of their own",
         MinorityDisplaces = "a restored member without a quorum stops the old cluster",

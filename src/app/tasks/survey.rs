@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{io, mem};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -129,7 +130,8 @@ struct Task {
     participation: Participation,
     floor: EntryId,
     newcomers: Vec<NodeId>,
-    stored: Lineage,
+    /// Whether the latest attempt to store the lineage has failed.
+    is_lineage_write_failing: bool,
     /// The findings (problems seen in peers' reports) that were logged, each with the id of the
     /// peer's process at that time. A finding is logged again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
@@ -159,7 +161,6 @@ async fn run(
     mut links: mpsc::Receiver<LinkEvent>,
 ) -> Option<()> {
     let SurveyParts { config, settings, disk, stop_reason } = parts;
-    let stored = settings.lineage.clone();
     let began = Instant::now();
     let mut task = Task {
         config,
@@ -172,7 +173,7 @@ async fn run(
         participation: Participation::Waiting,
         floor: EntryId::default(),
         newcomers: Vec::new(),
-        stored,
+        is_lineage_write_failing: false,
         logged: BTreeMap::new(),
         stalled: None,
     };
@@ -351,6 +352,16 @@ impl Task {
     /// the lineage (the origin of the cluster's history) if it has changed.
     async fn apply_decisions(&mut self, local: &Local) -> Option<()> {
         self.survey.check(local);
+        // Restrict the engine before the write, so that a slow disk cannot delay a restriction.
+        self.update_participation(local).await?;
+        if let Some(lineage) = self.survey.unstored_lineage().cloned() {
+            self.store_lineage(lineage).await;
+            self.update_participation(local).await?;
+        }
+        Some(())
+    }
+
+    async fn update_participation(&mut self, local: &Local) -> Option<()> {
         let extent = self.survey.participation(local);
         let floor = self.survey.floor(local);
         let is_removed = self.survey.verdict() == Some(&Verdict::Removed);
@@ -366,16 +377,28 @@ impl Task {
         if !is_removed && (is_change || campaigns) {
             self.member.events.send(Event::Participate { extent, floor, newcomers }).await.ok()?;
         }
-        if self.stored != *self.survey.lineage() {
-            self.stored.clone_from(self.survey.lineage());
-            let (lineage, disk) = (self.stored.clone(), self.disk.clone());
-            let cluster_id = self.member.handle.status().cluster_id;
-            let store = move || lineage.write(&disk, cluster_id);
-            // Ignore a failed write: after a restart, the member copies the lineage (the origin of
-            // its history) from its peers again.
-            drop(off_loop(move || Ok(store())).await);
-        }
         Some(())
+    }
+
+    /// Writes `lineage` to disk. The next poll repeats a failed write.
+    async fn store_lineage(&mut self, lineage: Lineage) {
+        let disk = self.disk.clone();
+        let cluster_id = self.member.handle.status().cluster_id;
+        let written = off_loop(move || {
+            lineage.write(&disk, cluster_id).map_err(io::Error::other)?;
+            Ok(lineage)
+        })
+        .await;
+        let was_failing = mem::replace(&mut self.is_lineage_write_failing, written.is_err());
+        match written {
+            Ok(lineage) => self.survey.on_lineage_stored(lineage),
+            Err(_) if was_failing => {}
+            Err(error) => warn!(
+                %error,
+                "cannot store the cluster's origin; retrying. An empty member receives no data \
+                 until this write succeeds. Free space in the data directory, or fix the named file"
+            ),
+        }
     }
 
     fn report_conditions(&self) {

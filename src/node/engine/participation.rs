@@ -154,7 +154,7 @@ impl<T: Replies> Engine<T> {
         self.gate.participation == Participation::Stopped
     }
 
-    /// Whether this member takes part in Raft, so that the core gets ticks and messages.
+    /// Whether this member takes part in Raft, so that the core gets ticks.
     pub(super) fn takes_part(&self) -> bool {
         !matches!(self.gate.participation, Participation::Waiting | Participation::Stopped)
     }
@@ -162,6 +162,7 @@ impl<T: Replies> Engine<T> {
     /// Whether this member's current level of participation allows it to receive or send `message`.
     pub(super) fn passes(&self, message: &Message) -> bool {
         match (self.gate.participation, &message.body) {
+            (Participation::Isolated, _) => false,
             // This member is empty, but its cluster has data. So it votes only for a candidate with
             // a newer log, which may have that data. The same check drops its own vote requests.
             (Participation::Following, Body::RequestVote { last, .. }) => {

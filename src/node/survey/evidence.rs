@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::raft::NodeId;
-use crate::storage::{Ancestry, Fence, FenceReason, Reporter};
+use crate::storage::{Fence, FenceReason, Reporter};
 use crate::testpoints::mutate;
 
 use super::report::Report;
@@ -237,20 +237,6 @@ impl Survey {
         }
     }
 
-    /// Adopts a peer's ancestry (the cluster's record of restores and forced recoveries) if it is
-    /// more complete than this member's copy.
-    fn learn_ancestry(&mut self, reported: &Ancestry) {
-        mutate!(ForceNotReplicated => return);
-        let own = &mut self.settings.lineage.ancestry;
-        own.restore = own.restore.or(reported.restore);
-        let detail = |ancestry: &Ancestry| {
-            (ancestry.forces.len(), ancestry.forces.last().map(|last| last.at_ms))
-        };
-        if detail(reported) > detail(own) {
-            own.forces.clone_from(&reported.forces);
-        }
-    }
-
     /// Records the survey response of a peer that shares this member's history, and that answered
     /// at its listed address.
     fn on_peer(&mut self, address: &str, own: &Report, sender: &Report) -> Option<Finding> {
@@ -282,12 +268,7 @@ impl Survey {
             }
             return own.leads.then_some(Finding::Contradicts);
         }
-        if own.knows(sender) && sender.knows(own) {
-            let lineage = &mut self.settings.lineage;
-            lineage.origin_ms = own.origin_ms.min(sender.origin_ms);
-            mutate!(FamilyNotLearned if !own.is_initial_member => return None);
-            lineage.family = own.family.or(sender.family);
-        }
+        self.learn_origin(own, sender);
         if self.rollback.is_none() && compare::is_rolled_back(own, sender) {
             let fence = fence(FenceReason::RolledBack, own, sender);
             self.rollback =

@@ -18,6 +18,7 @@
 //! | `clones` | of two processes with one directory, the one at the member's address wins |
 //! | `rivals` | a second serving cluster that may get the same clients is reported |
 //! | `bootstrap` | when empty members form a cluster |
+//! | `lineage` | a member stores its cluster's origin before it receives data |
 //! | `participation` | when the member takes part, and votes |
 //! | `peers` | members that start together elect the member with the newest log |
 //! | `rejections` | when refusals by peers without survey support stop this member |
@@ -27,6 +28,7 @@ mod bootstrap;
 mod clones;
 mod compare;
 mod evidence;
+mod lineage;
 mod participation;
 mod peers;
 mod rejections;
@@ -47,16 +49,18 @@ use crate::storage::{Fence, FenceReason, Newer, Reporter};
 use crate::testpoints::mutate;
 
 use clones::Clones;
+use lineage::OriginSource;
 use peers::Peers;
 use rivals::Rivals;
 use schedule::Schedule;
 
 pub(crate) use crate::storage::{Ancestry, Force, RestorePoint};
 pub use bootstrap::Formation;
+pub use lineage::Lineage;
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
 pub use schedule::Due;
-pub use types::{Finding, Lineage, Local, Participation, ReportSource, Settings, Stall, Verdict};
+pub use types::{Finding, Local, Participation, ReportSource, Settings, Stall, Verdict};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
@@ -84,6 +88,9 @@ pub struct Survey {
     empty: BTreeSet<NodeId>,
     /// Whether any member of this cluster has reported data.
     cluster_exists: bool,
+    /// The most reliable source of the founding time that this process has used.
+    origin_source: OriginSource,
+    stored_lineage: Lineage,
     peers: Peers,
     clones: Clones,
     rivals: Rivals,
@@ -136,6 +143,8 @@ impl Survey {
             pending: BTreeSet::new(),
             empty: BTreeSet::from([settings.id]),
             cluster_exists: false,
+            origin_source: OriginSource::OwnClock,
+            stored_lineage: settings.lineage.clone(),
             peers: Peers::default(),
             clones: Clones::default(),
             rivals: Rivals::default(),
@@ -167,11 +176,6 @@ impl Survey {
     fn own_addresses<'a>(&'a self, log: &'a LogView) -> impl Iterator<Item = &'a String> {
         let logged = log.committed_config.addresses.get(&self.settings.id);
         logged.into_iter().chain([&self.settings.address])
-    }
-
-    /// The origin of this member's history. The caller must store it whenever it changes.
-    pub fn lineage(&self) -> &Lineage {
-        &self.settings.lineage
     }
 
     /// The addresses of other serving clusters that this cluster's clients may reach by mistake.

@@ -15,6 +15,15 @@ const FIRST_ROUND_MS_MAX: u64 = 500;
 impl Survey {
     /// The extent to which the member may take part in Raft.
     pub fn participation(&self, local: &Local) -> Participation {
+        match self.participation_with_lineage(local) {
+            inactive @ (Participation::Waiting | Participation::Stopped) => inactive,
+            _ if self.awaits_lineage(&local.log) => Participation::Isolated,
+            active => active,
+        }
+    }
+
+    /// The extent to which the member may take part in Raft once its lineage is on disk.
+    fn participation_with_lineage(&self, local: &Local) -> Participation {
         let Local { now_ms, log, .. } = local;
         let has_asked = self.pending.is_empty();
         mutate!(FirstRoundSkipped => let has_asked = true);

@@ -94,6 +94,10 @@ impl Peers {
         self.reports.is_empty() && self.unsurveyed.is_empty()
     }
 
+    pub(super) fn have_unsurveyed(&self) -> bool {
+        !self.unsurveyed.is_empty()
+    }
+
     pub(super) fn is_unsurveyed(&self, log: &LogView, id: NodeId) -> bool {
         log.peers.get(&id).is_some_and(|address| self.unsurveyed.contains(address))
     }

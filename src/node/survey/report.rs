@@ -106,8 +106,8 @@ pub struct Report {
     pub directory: DirectoryId,
     /// The random id of the sending process.
     pub process: u64,
-    /// The founding time of the sender's history: when its oldest directory was created, in
-    /// milliseconds since 1970.
+    /// The founding time of the sender's history: the earliest start time of the members that
+    /// formed the cluster, in milliseconds since 1970.
     pub origin_ms: u64,
     /// The founding time of the history that has superseded the sender's, if any.
     pub superseded_by: Option<u64>,

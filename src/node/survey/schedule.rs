@@ -110,6 +110,7 @@ impl Survey {
         let is_calm = self.schedule.is_calm && !self.schedule.has_news;
         match last.process {
             None => Some(SURVEY_RETRY_MS),
+            Some(_) if self.awaits_lineage(log) => Some(SURVEY_RETRY_MS),
             Some(process) if is_calm && process == self.settings.process => None,
             Some(process) if is_calm && self.is_steady(process) => Some(SLOW_INTERVAL_MS),
             Some(_) => Some(SURVEY_INTERVAL_MS),

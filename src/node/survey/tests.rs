@@ -224,3 +224,65 @@ fn cluster_stops_when_it_restored_the_same_backup_again_by_accident() {
     assert_eq!(stops(&second(5), &first(true)), [None, Some(FenceReason::Replaced)]);
     assert_eq!(stops(&second(0), &first(false)), [None, Some(FenceReason::Replaced)]);
 }
+
+/// Member 1 of a cluster of three, with an empty log and the founding time 100.
+fn empty_member() -> (Survey, Local) {
+    let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
+    survey.settings.initial = [1, 2, 3].map(id).into();
+    local.log.last = EntryId::default();
+    (survey, local)
+}
+
+/// The request of member 2, which has data, to member 1.
+fn call_with_data(origin_ms: u64) -> Report {
+    Report { targets: [id(1)].into(), ..report(2, origin_ms, [11, 12, 13]) }
+}
+
+fn call_without_data(origin_ms: u64) -> Report {
+    Report { last: EntryId::default(), ..call_with_data(origin_ms) }
+}
+
+#[test]
+fn founding_time_of_a_member_with_data_wins_over_that_of_an_empty_member() {
+    let member_with_data = || survey(1, 100, [11, 12, 13]);
+    for ((mut survey, local), calls, expected_ms) in [
+        (empty_member(), vec![call_without_data(50)], 50),
+        (empty_member(), vec![call_without_data(200)], 100),
+        (empty_member(), vec![call_with_data(200)], 200),
+        (empty_member(), vec![call_with_data(200), call_without_data(50)], 200),
+        (member_with_data(), vec![call_without_data(50)], 100),
+        (member_with_data(), vec![call_with_data(50)], 50),
+        (member_with_data(), vec![call_with_data(200)], 100),
+    ] {
+        for call in &calls {
+            survey.on_report(&local, ReportSource::Called, call);
+        }
+        assert_eq!(survey.report(&local).origin_ms, expected_ms, "{calls:?}");
+    }
+}
+
+#[test]
+fn empty_member_is_isolated_until_it_has_stored_the_lineage_of_a_peer_that_knows_it() {
+    let (mut survey, mut local) = empty_member();
+    local.now_ms = SETTLE_MS;
+    let mut unmet = call_with_data(50);
+    unmet.directories.remove(&id(1));
+    survey.on_report(&local, ReportSource::Called, &unmet);
+    assert_eq!(survey.unstored_lineage(), None);
+    assert_eq!(survey.participation(&local), Participation::Isolated);
+
+    let rebuilt = Report { directory: DirectoryId::new(1, 22).digest(), ..call_with_data(50) };
+    survey.on_report(&local, ReportSource::Called, &rebuilt);
+    assert_eq!(survey.participation(&local), Participation::Isolated);
+    survey.on_lineage_stored(survey.unstored_lineage().expect("a new lineage").clone());
+    assert_eq!(survey.participation(&local), Participation::Following);
+}
+
+#[test]
+fn member_with_data_keeps_serving_while_its_lineage_is_not_stored() {
+    let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
+    local.now_ms = SETTLE_MS;
+    survey.on_report(&local, ReportSource::Called, &call_with_data(50));
+    assert!(survey.unstored_lineage().is_some());
+    assert_eq!(survey.participation(&local), Participation::Full);
+}

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::{DirectoryId, EntryId, NodeId};
-use crate::storage::{self, Ancestry, Disk, Fence};
+use crate::storage::Fence;
 
 use super::bootstrap::Formation;
+use super::lineage::Lineage;
 use super::report::LogView;
 
 /// Why a running member does not serve. Some variants list the voters that do not answer.
@@ -70,26 +71,6 @@ pub struct Settings {
     pub forms_at_once: bool,
 }
 
-/// The origin of a history. Members of the history copy it from each other, and store it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
-    /// See [`Report::origin_ms`](super::Report::origin_ms).
-    pub origin_ms: u64,
-    /// See [`Report::family`](super::Report::family).
-    pub family: Option<u64>,
-    /// See [`Report::ancestry`](super::Report::ancestry).
-    pub ancestry: Ancestry,
-}
-
-impl Lineage {
-    /// Stores the lineage of the cluster `cluster_id`, durably.
-    pub fn write<D: Disk>(&self, disk: &D, cluster_id: u64) -> Result<(), storage::Error> {
-        self.ancestry.write(disk, cluster_id)?;
-        storage::FOUNDED.write(disk, self.origin_ms)?;
-        storage::FAMILY.write(disk, self.family.unwrap_or_default())
-    }
-}
-
 /// The state of a member at one moment.
 #[derive(Clone, Debug)]
 pub struct Local {
@@ -126,6 +107,9 @@ pub enum ReportSource<'a> {
 pub enum Participation {
     /// The member ignores messages and does not campaign, for now.
     Waiting,
+    /// The member is empty, and exchanges no Raft messages until it has stored its [`Lineage`].
+    /// Unlike a waiting member, it keeps its timers running, and so reports a missing leader.
+    Isolated,
     /// The member is empty but its cluster has data. It follows, and votes for members with data.
     Following,
     /// The member counts for the quorum, but refuses clients.

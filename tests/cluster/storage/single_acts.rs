@@ -2,6 +2,9 @@
 //! (ADR 56). These tests cover the peer port during a start, the `ancestry` file and `doctor`. The
 //! rules are tested in `start::decision` and `tests/sim/starts`.
 
+use std::fs;
+use std::path::Path;
+
 use harness::steps::console::doctor_says;
 use harness::{Cluster, Options, TIMEOUT, eventually};
 
@@ -46,8 +49,6 @@ async fn forcing_a_second_new_cluster_from_an_old_volume_copy_is_refused() {
     doctor_says(cluster.member(1), 1, "was left behind by RAFT_FORCE_NEW_CLUSTER").await;
     cluster.join(4, &[1], &[]);
     cluster.settled_among(&[1, 4]).await;
-    let record = cluster.member(4).data_dir.join("ancestry");
-    eventually("the record", async || record.metadata().map_err(|why| why.to_string())).await;
     cluster.kill(1);
     cluster.kill(4);
     cluster.restart(4);
@@ -59,6 +60,28 @@ async fn forcing_a_second_new_cluster_from_an_old_volume_copy_is_refused() {
     cluster.member(1).logged("a new cluster was already forced").await;
     cluster.restart(1);
     assert_fenced(cluster.member(1), "continues alone as a new cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn joining_member_receives_no_data_until_its_disk_accepts_the_lineage() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    write(&cluster, 1, "before").await;
+    let initial = cluster.member(1).data_dir.clone();
+    // A directory at the path of the temporary file makes the write fail, even for root.
+    let volume = tempfile::tempdir().expect("a directory");
+    let obstacle = volume.path().join("family.tmp");
+    fs::create_dir(&obstacle).expect("create a directory");
+    cluster.join(4, &[1], &[("RAFT_DATA_DIR", volume.path().to_str().expect("UTF-8"))]);
+    cluster.member(4).logged("cannot store the cluster's origin").await;
+    write(&cluster, 1, "meanwhile").await;
+    assert!(!cluster.client(4).serves("ready").await);
+
+    fs::remove_dir(obstacle).expect("remove the obstacle");
+    cluster.voters(&[1, 2, 3, 4], 1).await;
+    cluster.kill(4);
+    let origin = |directory: &Path| fs::read(directory.join("origin")).expect("read the file");
+    assert_eq!(origin(volume.path()), origin(&initial));
+    assert!(volume.path().join("family").exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

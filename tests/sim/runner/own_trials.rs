@@ -7,7 +7,9 @@ use libtest_mimic::Failed;
 
 use raft_node::testpoints::{self, Mutant};
 
-use crate::starts::{declared_size, operator, outsiders, pace, pods, scenarios, snapshots};
+use crate::starts::{
+    declared_size, lineage, operator, outsiders, pace, pods, scenarios, snapshots,
+};
 use crate::{archive, catch_up, hostile, space, versions};
 
 type Trial = fn() -> Result<(), Failed>;
@@ -103,6 +105,10 @@ const TRIALS: &[(Mutant, Trial)] = &[
         outsiders::old_member_serves_no_data_after_a_restore_with_a_new_token,
     ),
     (Mutant::FamilyNotLearned, outsiders::emptied_initial_member_of_a_restored_cluster_is_fenced),
+    (
+        Mutant::DataBeforeLineage,
+        lineage::second_force_is_refused_after_a_new_member_crashed_while_joining,
+    ),
     (Mutant::AccidentStands, outsiders::emptied_initial_member_of_a_restored_cluster_is_fenced),
     (
         Mutant::RestoreYields,

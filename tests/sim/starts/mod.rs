@@ -14,6 +14,7 @@ mod answers;
 pub mod declared_size;
 mod etcd;
 mod ledger;
+pub mod lineage;
 mod machine;
 mod network;
 pub mod operator;
@@ -80,6 +81,12 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         snapshots::rolled_back_voters_recover_committed_entries_from_a_replica,
         snapshots::restarting_voters_do_not_wait_for_an_absent_replica,
         snapshots::emptied_or_rolled_back_replica_is_rebuilt_without_affecting_voters,
+        lineage::joining_member_stores_the_lineage_before_it_has_data,
+        lineage::rebuilt_member_stores_the_lineage_before_it_has_data,
+        lineage::late_initial_member_stores_the_lineage_before_it_has_data,
+        lineage::initial_members_agree_on_the_lineage_before_they_have_data,
+        lineage::member_joins_peers_that_answer_no_survey,
+        lineage::second_force_is_refused_after_a_new_member_crashed_while_joining,
         pace::members_of_a_stable_cluster_poll_each_peer_twice_in_ten_seconds,
         pace::members_detect_faults_even_at_the_long_peer_polling_interval,
         pods::first_pod_waits_for_the_other_pods_after_losing_its_volume,

@@ -483,14 +483,13 @@ impl World {
     /// Runs the member's periodic tasks, and lets its client write.
     fn use_member(&mut self, at: usize) {
         let (id, volume) = (self.hosts[at].id, self.hosts[at].volume.clone());
+        let now = self.now;
         let process = self.process_mut(at);
-        if process.settings.lineage != *process.survey.lineage() {
-            process.settings.lineage.clone_from(process.survey.lineage());
-            process
-                .settings
-                .lineage
-                .write(&volume.disk(), process.settings.cluster_id)
-                .expect(SOUND);
+        if let Some(lineage) = process.survey.unstored_lineage().cloned() {
+            lineage.write(&volume.disk(), process.settings.cluster_id).expect(SOUND);
+            process.settings.lineage.clone_from(&lineage);
+            process.survey.on_lineage_stored(lineage);
+            process.follow(now);
         }
         if process.engine.seen().leader.is_some()
             && !std::mem::replace(&mut process.has_had_leader, true)
