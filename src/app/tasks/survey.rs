@@ -3,9 +3,9 @@
 //! of the cluster's history) and any fence (a marker that forbids serving the data directory).
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{io, mem};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -130,8 +130,8 @@ struct Task {
     participation: Participation,
     floor: EntryId,
     newcomers: Vec<NodeId>,
-    /// Whether the latest attempt to store the lineage has failed.
-    is_lineage_write_failing: bool,
+    /// The cause and the remedy, if the latest attempt to store the lineage has failed.
+    lineage_write_failure: Option<String>,
     /// The findings (problems seen in peers' reports) that were logged, each with the id of the
     /// peer's process at that time. A finding is logged again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
@@ -173,7 +173,7 @@ async fn run(
         participation: Participation::Waiting,
         floor: EntryId::default(),
         newcomers: Vec::new(),
-        is_lineage_write_failing: false,
+        lineage_write_failure: None,
         logged: BTreeMap::new(),
         stalled: None,
     };
@@ -389,15 +389,22 @@ impl Task {
             Ok(lineage)
         })
         .await;
-        let was_failing = mem::replace(&mut self.is_lineage_write_failing, written.is_err());
         match written {
-            Ok(lineage) => self.survey.on_lineage_stored(lineage),
-            Err(_) if was_failing => {}
-            Err(error) => warn!(
-                %error,
-                "cannot store the cluster's origin; retrying. An empty member receives no data \
-                 until this write succeeds. Free space in the data directory, or fix the named file"
-            ),
+            Ok(lineage) => {
+                self.survey.on_lineage_stored(lineage);
+                self.lineage_write_failure = None;
+            }
+            Err(error) => {
+                let text = format!(
+                    "cannot store the cluster's origin, and keeps trying: {error}. An empty member \
+                     receives no data until this write succeeds. Free space in the data directory, \
+                     or fix the named file"
+                );
+                if self.lineage_write_failure.is_none() {
+                    warn!("this member {text}");
+                }
+                self.lineage_write_failure = Some(text);
+            }
         }
     }
 
@@ -420,6 +427,12 @@ impl Task {
         };
         let is_empty = matches!(stall, Stall::InitialMembers(_) | Stall::NoData);
         let (since, reported) = self.stalled.get_or_insert((Instant::now(), None));
+        // Publish a failed lineage write instead of the stall, because the write causes the stall.
+        if self.participation == Participation::Isolated && self.lineage_write_failure.is_some() {
+            self.member.handle.conditions().survey_awaits.clone_from(&self.lineage_write_failure);
+            *reported = None;
+            return;
+        }
         let is_lasting = since.elapsed() > if is_empty { EMPTY_NOTICE } else { LEADERLESS_NOTICE };
         if is_lasting && reported.replace(stall.clone()).as_ref() != Some(&stall) {
             let text = Cause::Stalled(stall).explain(&self.config);

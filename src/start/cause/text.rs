@@ -96,6 +96,9 @@ impl Cause {
                  With RAFT_BOOTSTRAP=all, every one must answer",
                 details(silent)
             ),
+            Self::Stalled(Stall::NoData) if config.peers.is_empty() && !config.join.is_empty() => {
+                "is empty, and waits for a member with data".into()
+            }
             Self::Stalled(Stall::NoData) => "is empty, and waits for a member with data. To \
                 form a new cluster instead, remove RAFT_BOOTSTRAP=never or \
                 --initial-cluster-state=existing"

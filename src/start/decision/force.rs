@@ -177,6 +177,9 @@ fn state_checksum(log: &Log) -> u32 {
 ///
 /// A report may not list its cluster's predecessors. Then the same founding time with a different
 /// cluster id counts as evidence, because only forcing a new cluster produces that combination.
+///
+/// An empty member does not count. It has no data to continue with, so it must not block the
+/// recovery from the loss of the forced member.
 fn is_successor(report: &Report, log: &Log) -> bool {
     let Lineage { origin_ms, ancestry, .. } = &log.lineage;
     let is_forced = report.ancestry.force_from(log.cluster_id).is_some()

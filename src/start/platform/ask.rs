@@ -33,9 +33,9 @@ const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT }
 /// because the first member to answer may be partitioned from its leader.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
-const NO_PEER_PORT: &str = "the member at that address waits to restore a backup or to import \
-    etcd's data, or the address is not a raft-node peer port. Use peer addresses to join, not \
-    client addresses";
+const NO_PEER_PORT: &str = "the member at that address waits to restore a backup, to force a new \
+    cluster or to import etcd's data, or the address is not a raft-node peer port. Use peer \
+    addresses to join, not client addresses";
 
 pub(super) struct Asker<'a> {
     pub(super) config: &'a NodeConfig,

@@ -74,6 +74,7 @@ async fn joining_member_receives_no_data_until_its_disk_accepts_the_lineage() {
     cluster.join(4, &[1], &[("RAFT_DATA_DIR", volume.path().to_str().expect("UTF-8"))]);
     cluster.member(4).logged("cannot store the cluster's origin").await;
     write(&cluster, 1, "meanwhile").await;
+    doctor_says(cluster.member(4), 1, "family.tmp").await;
     assert!(!cluster.client(4).serves("ready").await);
 
     fs::remove_dir(obstacle).expect("remove the obstacle");

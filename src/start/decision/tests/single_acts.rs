@@ -177,6 +177,13 @@ fn start_error_lists_the_remaining_restore_steps_when_a_backup_is_configured() {
 }
 
 #[test]
+fn only_an_initial_member_is_told_how_to_form_a_cluster_instead_of_waiting() {
+    let advice = |variables: &str| Cause::Stalled(Stall::NoData).explain(&config(variables));
+    assert!(advice(&format!("{INITIAL_MEMBER} BOOTSTRAP=never")).contains("remove RAFT_BOOTSTRAP"));
+    assert!(!advice(JOINER).contains("RAFT_BOOTSTRAP"));
+}
+
+#[test]
 fn joining_node_replaces_a_member_only_if_that_member_is_unreachable() {
     let join_target = Report { id: id(1), ..member() };
     let reaches_second = Report { reached: [id(2)].into(), ..join_target.clone() };
