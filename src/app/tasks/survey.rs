@@ -428,7 +428,8 @@ impl Task {
         let is_empty = matches!(stall, Stall::InitialMembers(_) | Stall::NoData);
         let (since, reported) = self.stalled.get_or_insert((Instant::now(), None));
         // Publish a failed lineage write instead of the stall, because the write causes the stall.
-        if self.participation == Participation::Isolated && self.lineage_write_failure.is_some() {
+        let awaits_lineage = matches!(self.participation, Participation::AwaitingLineage { .. });
+        if awaits_lineage && self.lineage_write_failure.is_some() {
             self.member.handle.conditions().survey_awaits.clone_from(&self.lineage_write_failure);
             *reported = None;
             return;

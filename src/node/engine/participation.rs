@@ -161,8 +161,14 @@ impl<T: Replies> Engine<T> {
 
     /// Whether this member's current level of participation allows it to receive or send `message`.
     pub(super) fn passes(&self, message: &Message) -> bool {
+        let is_own = message.from == self.raft.id();
         match (self.gate.participation, &message.body) {
-            (Participation::Isolated, _) => false,
+            // This member must get no data yet, so at most it votes for another member.
+            (Participation::AwaitingLineage { may_vote }, body) => match body {
+                Body::RequestVote { last, .. } => may_vote && !is_own && *last >= self.gate.floor,
+                Body::Vote { .. } => is_own,
+                _ => false,
+            },
             // This member is empty, but its cluster has data. So it votes only for a candidate with
             // a newer log, which may have that data. The same check drops its own vote requests.
             (Participation::Following, Body::RequestVote { last, .. }) => {

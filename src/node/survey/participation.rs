@@ -17,7 +17,9 @@ impl Survey {
     pub fn participation(&self, local: &Local) -> Participation {
         match self.participation_with_lineage(local) {
             inactive @ (Participation::Waiting | Participation::Stopped) => inactive,
-            _ if self.awaits_lineage(&local.log) => Participation::Isolated,
+            _ if self.awaits_lineage(&local.log) => {
+                Participation::AwaitingLineage { may_vote: !self.cluster_exists }
+            }
             active => active,
         }
     }

@@ -262,18 +262,18 @@ fn founding_time_of_a_member_with_data_wins_over_that_of_an_empty_member() {
 }
 
 #[test]
-fn empty_member_is_isolated_until_it_has_stored_the_lineage_of_a_peer_that_knows_it() {
+fn empty_member_follows_only_after_it_has_stored_the_lineage_of_a_peer_that_knows_it() {
     let (mut survey, mut local) = empty_member();
     local.now_ms = SETTLE_MS;
     let mut unmet = call_with_data(50);
     unmet.directories.remove(&id(1));
     survey.on_report(&local, ReportSource::Called, &unmet);
     assert_eq!(survey.unstored_lineage(), None);
-    assert_eq!(survey.participation(&local), Participation::Isolated);
+    assert_eq!(survey.participation(&local), Participation::AwaitingLineage { may_vote: false });
 
     let rebuilt = Report { directory: DirectoryId::new(1, 22).digest(), ..call_with_data(50) };
     survey.on_report(&local, ReportSource::Called, &rebuilt);
-    assert_eq!(survey.participation(&local), Participation::Isolated);
+    assert_eq!(survey.participation(&local), Participation::AwaitingLineage { may_vote: false });
     survey.on_lineage_stored(survey.unstored_lineage().expect("a new lineage").clone());
     assert_eq!(survey.participation(&local), Participation::Following);
 }

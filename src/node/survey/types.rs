@@ -107,9 +107,13 @@ pub enum ReportSource<'a> {
 pub enum Participation {
     /// The member ignores messages and does not campaign, for now.
     Waiting,
-    /// The member is empty, and exchanges no Raft messages until it has stored its [`Lineage`].
+    /// The member is empty, and neither follows nor campaigns until it has stored its [`Lineage`].
     /// Unlike a waiting member, it keeps its timers running, and so reports a missing leader.
-    Isolated,
+    AwaitingLineage {
+        /// Whether the member answers vote requests. A caller of `NodeRegistration` asks for votes
+        /// without ever sending a lineage.
+        may_vote: bool,
+    },
     /// The member is empty but its cluster has data. It follows, and votes for members with data.
     Following,
     /// The member counts for the quorum, but refuses clients.
