@@ -9,7 +9,7 @@ initialReplicas: null
 # An image of raft-node, as REPOSITORY:TAG. With it, the chart stands in for Bitnami's etcd chart,
 # and takes that chart's names and values: see README.md.
 raftNodeImage: ""
-# Only for `helm template`: adds the pods of the rollback to Bitnami's chart. See README.md.
+# Only for `helm template`: adds the pods of the revert to Bitnami's chart. See README.md.
 revertToEtcd: false
 
 # The image in etcd's layout (deploy/etcd/Dockerfile), which has `etcdctl`, or the plain image.

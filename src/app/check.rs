@@ -1,4 +1,4 @@
-//! The entry point for the dry run and for the rollback to etcd. It loads the same TLS and token
+//! The entry point for the dry run and for the revert to etcd. It loads the same TLS and token
 //! files as a real start.
 
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use crate::start::security::Security;
 
 use super::authentication::faults_of_secrets;
 
-/// Prints what a start with these settings would do, or rolls back to etcd. Opens no port.
+/// Prints what a start with these settings would do, or reverts to etcd. Opens no port.
 pub fn check(dry_run: &DryRun) -> ExitCode {
     cli::check(dry_run, |config| Security::load(config, faults_of_secrets(config)))
 }

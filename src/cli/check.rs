@@ -228,7 +228,7 @@ impl Report {
         lines
     }
 
-    /// Rolls the data back to etcd's format, reports the outcome, and returns the exit code.
+    /// Reverts the data to etcd's format, reports the outcome, and returns the exit code.
     fn revert(&mut self, config: &NodeConfig, flags: &RevertFlags) -> u8 {
         match revert::revert(config, flags) {
             Ok(Outcome::Now(reverted)) => self.reverted(&reverted),

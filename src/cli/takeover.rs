@@ -81,7 +81,7 @@ fn member_faults(
     faults
 }
 
-/// Reports a peer TLS setting that differs from etcd's. A rollback writes this member's URL scheme
+/// Reports a peer TLS setting that differs from etcd's. A revert writes this member's URL scheme
 /// into etcd's files, where it must match etcd's flags.
 fn scheme_fault(members: &[Member], has_peer_tls: bool) -> Option<String> {
     (members.len() > 1 && members.iter().any(|member| member.is_https() != has_peer_tls)).then(

@@ -106,7 +106,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             &["storage", "backup", "archive", "api", "net", "config", "output", "os"],
             DRY_RUN,
             &["api::admin::advice", "proto"],
-            // The rollback to etcd needs these to read a member's log.
+            // The revert to etcd needs these to read a member's log.
             &["etcd::data_dir", "kv", "node::replay", "raft"],
         ],
     ),

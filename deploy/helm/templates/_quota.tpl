@@ -62,7 +62,7 @@ that while those pods run.
 {{- define "raft-node.addedObjects" -}}
 {{- $s := .Settings }}
 {{- $name := include "raft-node.name" . }}
-{{- /* Helm stores the upgrade in a Secret, and a rollback in another. */}}
+{{- /* Helm stores the upgrade in a Secret, and a `helm rollback` in another. */}}
 {{- $added := dict "pods" (sub $s.replicas (len $s.etcd.pods)) "secrets" (.Release.IsUpgrade | ternary 2 0) }}
 {{- range $key, $objects := dict
   "services" (dict "kind" "Service" "names" (list $name (print $name "-ready") (print $name "-last")))

@@ -2,7 +2,7 @@
 {{- if .Settings.revertToEtcd }}
 {{- if or .Release.IsUpgrade (not (and .Settings.hasBitnamisNames .Settings.persistence.enabled)) }}
 {{- fail (print "revertToEtcd is only for `helm template`, with the values of a release on"
-  " Bitnami's claims: see \"Rollback\" in deploy/helm/README.md") }}
+  " Bitnami's claims: see \"Revert to etcd\" in deploy/helm/README.md") }}
 {{- end }}
 {{- range until .Settings.replicas }}
 ---

@@ -7,7 +7,7 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "raft-node.labels" . | nindent 4 }}
-    # The rollback to etcd selects by this label, so that it cannot delete etcd's StatefulSet.
+    # The revert to etcd selects by this label, so that it cannot delete etcd's StatefulSet.
     raft-node/set: {{ quote $name }}
   annotations:
     raft-node/replicas: {{ quote .Settings.replicas }}

@@ -97,7 +97,7 @@ impl Snapshots {
 }
 
 /// The member list to store in the snapshot. Replicas are left out, because etcd has none. A
-/// rollback to etcd needs this list, since the command-line flags of older members do not name
+/// revert to etcd needs this list, since the command-line flags of older members do not name
 /// members that were added later.
 fn cluster_of(server: &Server) -> Cluster {
     let peer = |member: Member| Peer {

@@ -12,7 +12,7 @@ use crate::net::tls::PeerIdentity;
 use crate::node::Handle;
 use crate::os::threads::off_loop;
 use crate::start::file_system::RealFileSystem;
-use crate::start::import::rollback::{self, Record};
+use crate::start::import::revert::{self, Record};
 use crate::start::import::stale::EtcdFiles;
 use crate::start::{Identity, json_file};
 
@@ -37,16 +37,16 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
     }
 }
 
-/// Saves the settings that a rollback to etcd needs. An earlier record is removed even if the write
+/// Saves the settings that a revert to etcd needs. An earlier record is removed even if the write
 /// fails, because it may contain outdated settings.
 fn record_settings(config: &NodeConfig) {
     let [record, outdated] =
-        [rollback::FILE, rollback::WAL_FLAG].map(|name| config.data_dir.join(name));
+        [revert::FILE, revert::WAL_FLAG].map(|name| config.data_dir.join(name));
     match json_file::write(&RealFileSystem, &record, &Record::of(config)) {
         Ok(()) => drop(fs::remove_file(outdated)),
         Err(error) => {
             drop(fs::remove_file(record));
-            warn!(%error, "could not save the settings; a rollback to etcd will need all flags");
+            warn!(%error, "could not save the settings; a revert to etcd will need all flags");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Decides whether a data directory can be rolled back to etcd.
+//! Decides whether a data directory can be reverted to etcd.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::Error;
 
 #[derive(Clone, Copy, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent observations")]
-pub struct RollbackFacts {
+pub struct RevertFacts {
     pub is_etcd_running: bool,
     /// What raft-node would do with etcd's files if it were started now.
     pub import: Import,
@@ -19,7 +19,7 @@ pub struct RollbackFacts {
     pub has_own_data: bool,
     /// See [`is_import_unused`].
     pub is_import_unused: bool,
-    /// Whether an earlier rollback has completed in this directory.
+    /// Whether an earlier revert has completed in this directory.
     pub was_reverted: bool,
     pub names_backup: bool,
 }
@@ -30,9 +30,9 @@ pub enum Decision {
     /// Nothing was imported, so etcd continues with its own files.
     NotImported,
     /// Move the unused import aside, so that etcd continues with its own files. Other members may
-    /// not have imported, and would not know the new member id that a full rollback writes.
+    /// not have imported, and would not know the new member id that a full revert writes.
     DiscardImport,
-    /// An earlier run did the rollback, perhaps with other flags.
+    /// An earlier run did the revert, perhaps with other flags.
     Done,
     /// etcd's files may have writes that the member lacks.
     Conflict(Conflict),
@@ -57,7 +57,7 @@ impl Refusal {
             }
             Self::NoData => {
                 "the directory holds no raft-node data. Run this command with the member's flags \
-                 and volumes, in its working directory. A member that was added after the rollback \
+                 and volumes, in its working directory. A member that was added after the revert \
                  needs no revert: take this command out of its init container. If only this member \
                  has lost its data, start etcd on the others, and replace it with `etcdctl member \
                  remove` and `member add`. If all members have lost their data, use \
@@ -78,13 +78,13 @@ pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> 
         && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
 }
 
-pub fn decide(facts: RollbackFacts) -> Decision {
+pub fn decide(facts: RevertFacts) -> Decision {
     let is_etcd_data_current =
         facts.has_etcds_data && matches!(facts.import, Import::Import | Import::Repeat);
     match facts.import {
         _ if facts.is_etcd_running => Decision::Refuse(Refusal::EtcdIsRunning),
         Import::Refuse(why) => Decision::Conflict(why),
-        // Nothing is left to do if an earlier rollback wrote etcd's current files.
+        // Nothing is left to do if an earlier revert wrote etcd's current files.
         _ if is_etcd_data_current && facts.was_reverted => Decision::Done,
         // Never replace etcd's current data with a backup, which may be older.
         _ if is_etcd_data_current && facts.names_backup => {
@@ -108,8 +108,8 @@ mod tests {
     use crate::start::import::Position;
 
     #[test]
-    fn rollback_runs_only_if_etcds_files_are_stale_or_missing() {
-        let empty = RollbackFacts {
+    fn revert_runs_only_if_etcds_files_are_stale_or_missing() {
+        let empty = RevertFacts {
             is_etcd_running: false,
             import: Import::Skip,
             has_etcds_data: false,
@@ -118,39 +118,39 @@ mod tests {
             was_reverted: false,
             names_backup: false,
         };
-        let migrated = RollbackFacts { import: Import::Resume, has_own_data: true, ..empty };
-        let of_etcd = RollbackFacts { import: Import::Import, has_etcds_data: true, ..empty };
-        let unused = RollbackFacts { has_etcds_data: true, is_import_unused: true, ..migrated };
+        let migrated = RevertFacts { import: Import::Resume, has_own_data: true, ..empty };
+        let of_etcd = RevertFacts { import: Import::Import, has_etcds_data: true, ..empty };
+        let unused = RevertFacts { has_etcds_data: true, is_import_unused: true, ..migrated };
         let ran_again = Conflict::EtcdRanAgain;
         for (facts, expected) in [
             (migrated, Revert),
-            (RollbackFacts { has_etcds_data: true, ..migrated }, Revert),
-            (RollbackFacts { was_reverted: true, ..migrated }, Revert),
-            (RollbackFacts { import: Import::Skip, ..migrated }, Revert),
-            (RollbackFacts { is_etcd_running: true, ..migrated }, Refuse(Refusal::EtcdIsRunning)),
+            (RevertFacts { has_etcds_data: true, ..migrated }, Revert),
+            (RevertFacts { was_reverted: true, ..migrated }, Revert),
+            (RevertFacts { import: Import::Skip, ..migrated }, Revert),
+            (RevertFacts { is_etcd_running: true, ..migrated }, Refuse(Refusal::EtcdIsRunning)),
             (
-                RollbackFacts { import: Import::Refuse(ran_again), ..migrated },
+                RevertFacts { import: Import::Refuse(ran_again), ..migrated },
                 Decision::Conflict(ran_again),
             ),
             (empty, Refuse(Refusal::NoData)),
-            (RollbackFacts { was_reverted: true, ..empty }, Refuse(Refusal::NoData)),
-            (RollbackFacts { import: Import::ResumeEmpty, ..empty }, Refuse(Refusal::NoData)),
-            (RollbackFacts { names_backup: true, ..empty }, Revert),
+            (RevertFacts { was_reverted: true, ..empty }, Refuse(Refusal::NoData)),
+            (RevertFacts { import: Import::ResumeEmpty, ..empty }, Refuse(Refusal::NoData)),
+            (RevertFacts { names_backup: true, ..empty }, Revert),
             (of_etcd, NotImported),
-            (RollbackFacts { is_etcd_running: true, ..of_etcd }, Refuse(Refusal::EtcdIsRunning)),
+            (RevertFacts { is_etcd_running: true, ..of_etcd }, Refuse(Refusal::EtcdIsRunning)),
             (unused, DiscardImport),
-            (RollbackFacts { has_own_data: false, ..unused }, DiscardImport),
-            (RollbackFacts { has_etcds_data: false, ..unused }, Revert),
-            (RollbackFacts { names_backup: true, ..unused }, Revert),
-            (RollbackFacts { was_reverted: true, ..of_etcd }, Done),
-            (RollbackFacts { names_backup: true, ..of_etcd }, Refuse(Refusal::BackupOverEtcd)),
+            (RevertFacts { has_own_data: false, ..unused }, DiscardImport),
+            (RevertFacts { has_etcds_data: false, ..unused }, Revert),
+            (RevertFacts { names_backup: true, ..unused }, Revert),
+            (RevertFacts { was_reverted: true, ..of_etcd }, Done),
+            (RevertFacts { names_backup: true, ..of_etcd }, Refuse(Refusal::BackupOverEtcd)),
         ] {
             assert_eq!(decide(facts), expected, "{facts:?}");
         }
     }
 
     #[test]
-    fn rollback_treats_imported_data_as_modified_after_a_commit_or_a_membership_change() {
+    fn revert_treats_imported_data_as_modified_after_a_commit_or_a_membership_change() {
         let last = Position { term: 2, index: 30 };
         let import = Outcome { cluster_id: 7, last, members: vec![], store_checksum: Some(1) };
         let entry = |payload| Entry { id: EntryId::default(), payload };

@@ -18,7 +18,7 @@ use crate::os::durable::sync_directory;
 use crate::start::capacity::Capacity;
 use crate::start::file_system::RealFileSystem;
 use crate::start::import::marker_path;
-use crate::start::import::rollback::{Record, WAL_FLAG};
+use crate::start::import::revert::{Record, WAL_FLAG};
 use crate::start::import::stale::{
     EtcdFiles, MEMBER, NOTE, RETIRED, note_in, segments_in, unused_name,
 };
@@ -32,10 +32,10 @@ use super::{DISCARDED, Error, KEPT, bitnami};
 /// verified.
 const STAGING: &str = "reverting.tmp";
 
-/// The paths of an earlier rollback whose files this run replaces.
+/// The paths of an earlier revert whose files this run replaces.
 #[derive(Clone, Copy)]
 pub(super) struct Earlier<'a> {
-    /// Where the earlier rollback moved raft-node's data directory.
+    /// Where the earlier revert moved raft-node's data directory.
     pub(super) kept: &'a Path,
     /// The folder with etcd's log.
     pub(super) log: &'a Path,
@@ -58,7 +58,7 @@ pub(super) fn has_log(folder: &Path) -> Result<bool, Error> {
     Ok(!segments_in(&RealFileSystem, folder).map_err(unreadable)?.is_empty())
 }
 
-/// Refuses if an earlier rollback used another `--wal-dir`. If etcd does not find its log, it forms
+/// Refuses if an earlier revert used another `--wal-dir`. If etcd does not find its log, it forms
 /// a new cluster from the database, and loses the writes that are only in the log.
 pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     let (wal_dir, default) = (wal_dir(config, directory), default_wal_dir(directory));
@@ -98,7 +98,7 @@ pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<()
 }
 
 /// Refuses an unwritable directory, or a mount point that must be renamed. Either would make the
-/// rollback fail halfway.
+/// revert fail halfway.
 pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     for folder in [Some(directory), config.etcd_wal_dir.as_deref()].into_iter().flatten() {
         if folder.exists() && access(folder, Access::WRITE_OK).is_err() {
@@ -173,10 +173,10 @@ pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, 
     Ok(aside)
 }
 
-/// Restores the state before the `earlier` rollback. raft-node's directory moves back first, so
+/// Restores the state before the `earlier` revert. raft-node's directory moves back first, so
 /// that an interruption leaves the same state as in a first run.
 fn undo_earlier_run(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
-    // If raft-node was started since the rollback, it left a directory without data. Move that
+    // If raft-node was started since the revert, it left a directory without data. Move that
     // away.
     if config.data_dir.exists() {
         fs::rename(&config.data_dir, unused_name(&RealFileSystem, earlier.kept, "empty"))?;

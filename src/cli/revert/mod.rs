@@ -1,5 +1,4 @@
-//! The rollback: converts a stopped member's data into an etcd data directory (`etcd --revert`, ADR
-//! 49).
+//! Converts a stopped member's data into an etcd data directory (`etcd --revert`, ADR 49).
 //!
 //! 1. `settings` fills in missing flags from the settings that the member recorded.
 //! 2. `source` reads the member's directory through a `read_only` disk, or reads a backup.
@@ -35,19 +34,19 @@ use crate::start::import::ImportFiles;
 use crate::start::import::decision::decide as decide_import;
 use crate::start::import::stale::MEMBER;
 
-use decision::{Decision, Refusal, RollbackFacts, decide};
+use decision::{Decision, Refusal, RevertFacts, decide};
 use install::Earlier;
 use settings::{OF_REVERT, Recorded, is_plain_by_default, resolved, scheme};
 use source::SourceDirectory;
 
-/// The name under which a rollback keeps raft-node's data directory.
+/// The name under which a revert keeps raft-node's data directory.
 const KEPT: &str = "raft-node.reverted";
-/// The name under which a rollback keeps the directory of an unused import.
+/// The name under which a revert keeps the directory of an unused import.
 const DISCARDED: &str = "raft-node.discarded";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The rollback was refused, and nothing was changed.
+    /// The revert was refused, and nothing was changed.
     #[error("{0}")]
     Refused(String),
     #[error("{step}: {source}. No data were lost. Remove the cause, and repeat the command")]
@@ -70,7 +69,7 @@ impl From<StartError> for Error {
     }
 }
 
-/// A summary of the etcd data directory that a rollback wrote.
+/// A summary of the etcd data directory that a revert wrote.
 pub(crate) struct Reverted {
     pub(crate) cluster: Cluster,
     pub(crate) member_id: u64,
@@ -89,16 +88,16 @@ pub(crate) struct Reverted {
 
 pub(crate) enum Outcome {
     Now(Box<Reverted>),
-    /// An earlier run did the rollback. Contains notes on the flags that etcd needs.
+    /// An earlier run did the revert. Contains notes on the flags that etcd needs.
     Already(Vec<String>),
-    /// No rollback is needed, because etcd's original files hold all of this member's data.
+    /// No revert is needed, because etcd's original files hold all of this member's data.
     Needless {
         /// Where an unused import was moved, if there was one.
         discarded: Option<PathBuf>,
     },
 }
 
-/// Rolls this member back to etcd, from its own data or from a backup.
+/// Reverts this member to etcd, from its own data or from a backup.
 pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome, Error> {
     let directory = config.etcd_data_dir.as_deref().expect("the launcher names it");
     let mut config = config.clone();
@@ -126,7 +125,7 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     let etcd = Paths::new(directory, config.etcd_wal_dir.as_deref());
     let files = ImportFiles::read(&RealFileSystem, config, &member_dir)?;
     let has_etcds_data = etcd.has_data().map_err(|error| Error::refused(error.to_string()))?;
-    let facts = RollbackFacts {
+    let facts = RevertFacts {
         is_etcd_running: etcd.is_in_use(),
         import: decide_import(files.facts),
         has_etcds_data,
@@ -140,7 +139,7 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     match decide(facts) {
         Decision::Revert => {}
         Decision::Done => {
-            let kept = kept.expect("`Done` implies an earlier rollback");
+            let kept = kept.expect("`Done` implies an earlier revert");
             return repeat::repeat(config, flags, directory, &kept);
         }
         Decision::Conflict(why) => {
@@ -164,7 +163,7 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     write(config, directory, source, None)
 }
 
-/// Reads the data to roll back. Refuses if the peer URL scheme or etcd's WAL directory is
+/// Reads the data to revert. Refuses if the peer URL scheme or etcd's WAL directory is
 /// uncertain.
 fn read_source(
     config: &NodeConfig,

@@ -1,5 +1,5 @@
 //! A disk that discards all writes. Opening a data directory normally increments the start counter
-//! and truncates a torn log tail, but a refused rollback must change nothing.
+//! and truncates a torn log tail, but a refused revert must change nothing.
 
 use std::io;
 use std::path::PathBuf;

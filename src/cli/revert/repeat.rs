@@ -1,4 +1,4 @@
-//! Handles `--revert` on a member that is already rolled back. If the flags differ, it rewrites
+//! Handles `--revert` on a member that is already reverted. If the flags differ, it rewrites
 //! etcd's files, provided that etcd has appended no entry to them.
 
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub(super) fn repeat(
     };
     let wanted = install::wal_dir(config, directory);
     let Some(log) = only_log(directory, kept, &wanted)? else { return done(Vec::new()) };
-    // If etcd's files cannot be opened, assume that the earlier rollback finished, and do not
+    // If etcd's files cannot be opened, assume that the earlier revert finished, and do not
     // rewrite them. A newer etcd release may have converted them to a format that we cannot read.
     let Ok(files) = DataDir::open(&Paths::new(directory, Some(&log))) else {
         return done(Vec::new());

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use crate::backup::cluster::Peer;
 use crate::config::member_id;
 use crate::start::file_system::RealFileSystem;
-use crate::start::import::rollback::{FILE, Record, WAL_FLAG};
+use crate::start::import::revert::{FILE, Record, WAL_FLAG};
 use crate::start::json_file;
 
 use super::Error;
 
-/// The name of the file that records the settings used by a rollback. It is stored in the raft-node
-/// directory that the rollback moved aside.
+/// The name of the file that records the settings used by a revert. It is stored in the raft-node
+/// directory that the revert moved aside.
 pub(super) const OF_REVERT: &str = "reverted";
 
 /// Recorded settings, and the path of their file.
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rollback_refuses_flags_that_contradict_the_settings_the_member_ran_with() {
+    fn revert_refuses_flags_that_contradict_the_settings_the_member_ran_with() {
         let (same, copy, wal) = (Some("/no/data"), Some("/no/original"), Some("/no/wal"));
         // Columns: recorded data directory, recorded WAL directory, given `--wal-dir`, given
         // scheme, expected error.
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_assumes_plain_http_only_for_loopback_peers_that_ran_without_etcd_flags() {
+    fn revert_assumes_plain_http_only_for_loopback_peers_that_ran_without_etcd_flags() {
         let peer = |id, address: &str| Peer {
             id,
             name: "a".into(),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_ignores_a_saved_wal_dir_that_is_missing_or_belongs_to_another_data_dir() {
+    fn revert_ignores_a_saved_wal_dir_that_is_missing_or_belongs_to_another_data_dir() {
         let root = tempfile::tempdir().unwrap();
         let [data, wal, copy] = ["data", "wal", "copy"].map(|name| root.path().join(name));
         let (data_dir, wal_dir) = (Some(data.clone()), Some(wal.clone()));

@@ -1,4 +1,4 @@
-//! Reads the data for a rollback to etcd, from the member's data directory or from a backup.
+//! Reads the data for a revert to etcd, from the member's data directory or from a backup.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -25,7 +25,7 @@ use super::read_only::ReadOnly;
 use super::settings::Recorded;
 use super::{DISCARDED, Error, KEPT, decision};
 
-/// Advice for the case that this member's data cannot be rolled back, but the other members' data
+/// Advice for the case that this member's data cannot be reverted, but the other members' data
 /// may be usable.
 const REMEDY: &str = "Start raft-node on the members that are not reverted, write a key, stop \
     them, and repeat the command. If they have no quorum, start etcd on the others, and replace \
@@ -43,7 +43,7 @@ pub(super) struct SourceDirectory {
     pub(super) machine: Machine,
     /// Notes to print for the operator.
     pub(super) notes: Vec<String>,
-    /// The data directory's lock, which keeps the member from starting during the rollback.
+    /// The data directory's lock, which keeps the member from starting during the revert.
     _lock: Option<File>,
 }
 
@@ -188,7 +188,7 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
     Ok(SourceDirectory { directory, expected, machine, notes, _lock: lock })
 }
 
-/// Reads the data to roll back from the backup at `path`. Refuses if the member's directory, or one
+/// Reads the data to revert from the backup at `path`. Refuses if the member's directory, or one
 /// of `others` (see [`other_directories`]), has writes that the backup lacks.
 fn of_backup(
     config: &NodeConfig,

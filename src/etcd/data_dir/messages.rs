@@ -1,5 +1,5 @@
 //! The messages in etcd's log and snapshot files, with the fields that an import reads or a
-//! rollback writes. As in etcd, a `required` field is written even if it is zero.
+//! revert writes. As in etcd, a `required` field is written even if it is zero.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};

@@ -1,5 +1,5 @@
 //! Reads the data directory of a stopped etcd member, 3.4 or later. The directory is never
-//! modified. For a rollback to etcd, `write` creates a new directory.
+//! modified. For a revert to etcd, `write` creates a new directory.
 //!
 //! etcd commits its database only every 100 ms, so after a crash the last writes exist only in its
 //! log. The import therefore takes these steps:

@@ -143,7 +143,7 @@ impl Tail {
                 Body::UserAdd(pb::AuthUserAddRequest { name, options, ..<_>::default() })
             }
             // Refuse a request that sets a password. Only the password's hash is known, but the
-            // rollback may be to etcd 3.4, which needs the plain password.
+            // revert may be to etcd 3.4, which needs the plain password.
             AuthRequest::UserAdd { .. } | AuthRequest::UserChangePassword { .. } => {
                 return Err("sets a password, and etcd 3.4 cannot apply a password hash");
             }

@@ -24,7 +24,7 @@ use crate::backup::export::Export;
 const KEYS_PER_STEP: usize = 1000;
 const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
-/// The content of an etcd data directory that a rollback is about to write.
+/// The content of an etcd data directory that a revert is about to write.
 #[derive(Debug)]
 pub(crate) struct NewDirectory {
     /// The members as of `committed`.

@@ -17,7 +17,7 @@ pub(super) const ETCD_PREFIX: &str = "ETCD_";
 pub(super) enum Command {
     Run,
     Check,
-    /// Rolls back to etcd, from the given backup if there is one.
+    /// Reverts to etcd, from the given backup if there is one.
     Revert(Option<PathBuf>),
     PrintEnv,
     Help,

@@ -21,8 +21,8 @@ const FORCE_NEW_CLUSTER: &str = "RAFT_FORCE_NEW_CLUSTER";
 /// Translates the member flags. Returns whether the peers use TLS, or `None` if the flags do not
 /// say.
 ///
-/// During a rollback to etcd (`is_revert`), the member counts as having data even if the directory
-/// is empty, because the rollback takes the members from the data or from a backup.
+/// During a revert to etcd (`is_revert`), the member counts as having data even if the directory
+/// is empty, because the revert takes the members from the data or from a backup.
 pub(super) fn translate(
     translation: &mut Translation,
     environment: &Environment,

@@ -58,7 +58,7 @@ pub enum Launch {
         /// The warnings that the node would log.
         warnings: Vec<String>,
     },
-    /// Run a command that starts no member: the dry run, or the rollback to etcd.
+    /// Run a command that starts no member: the dry run, or the revert to etcd.
     Check(Box<DryRun>),
     /// Print this help text.
     Help(String),
@@ -75,7 +75,7 @@ pub(crate) enum Action {
     Revert(RevertFlags),
 }
 
-/// The inputs that a rollback needs in addition to the translated settings.
+/// The inputs that a revert needs in addition to the translated settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RevertFlags {
     /// The backup to convert, or `None` to convert the member's own data.

@@ -72,8 +72,8 @@ impl Survey {
             return self.on_own_id(own, sender, asked.is_some() && is_listed).or(non_member);
         }
         // Ignore a leaderless sender whose log ends at or before the end of the imported etcd log.
-        // A rollback to etcd keeps terms and indexes, so that sender has nothing newer. Example: a
-        // cluster is rolled back to etcd and migrated again. Member 3's directory from the first
+        // A revert to etcd keeps terms and indexes, so that sender has nothing newer. Example: a
+        // cluster is reverted to etcd and migrated again. Member 3's directory from the first
         // migration must not stop member 1.
         let is_older = self.settings.imported.is_some_and(|end| sender.last <= end);
         if is_older && non_member.is_some() && sender.has_history() && !sender.has_quorum() {

@@ -102,7 +102,7 @@ pub enum Cause {
     },
     /// This member has the longest etcd log, but most voters lack entries that it has committed.
     Outvoted,
-    /// This member was rolled back to etcd, but the peer at address `at` was not. `is_outdated`
+    /// This member was reverted to etcd, but the peer at address `at` was not. `is_outdated`
     /// means that the peer's cluster has a leader, and has all data in this member's etcd files.
     Reverted {
         at: HostPort,

@@ -16,7 +16,7 @@ use crate::start::round::{Answer, Question};
 
 use super::step::{IdentifyAct, ImportAct, Rule, Rules, Step, act};
 
-/// How long a member that was rolled back to etcd waits for its former cluster to elect a leader,
+/// How long a member that was reverted to etcd waits for its former cluster to elect a leader,
 /// for example after all machines have rebooted.
 const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
@@ -35,7 +35,7 @@ struct OtherCopies<'a> {
     has_rival: bool,
 }
 
-/// A peer that stayed on raft-node when this member was rolled back to etcd.
+/// A peer that stayed on raft-node when this member was reverted to etcd.
 struct FormerPeer<'a> {
     address: &'a HostPort,
     /// Whether the peer's cluster has a leader and holds all the data in this member's etcd files.
@@ -88,10 +88,10 @@ impl Rules<'_> {
         Break(match (turn, reverted) {
             // Wait briefly before refusing the import, because the advice to the operator depends
             // on whether this member's former raft-node cluster has a leader. Example: member 1 was
-            // rolled back to etcd, all machines reboot, and members 2 and 3 are still electing.
+            // reverted to etcd, all machines reboot, and members 2 and 3 are still electing.
             (_, Some(cause)) if awaits_election => Step::Wait(cause),
             // Refuse the import while the former raft-node cluster still runs. Example: only member
-            // 1 was rolled back to etcd, and is migrated again. Its import would compete with
+            // 1 was reverted to etcd, and is migrated again. Its import would compete with
             // members 2 and 3.
             (_, Some(cause)) if has_older_import || is_alone => Step::Refuse(cause),
             // The operator has confirmed that this member imports without the others.
@@ -108,7 +108,7 @@ impl Rules<'_> {
             // All voters have described their copies of etcd's data, and another member's copy is
             // the best. Wait for that member's import.
             (Turn::Other, _) => Step::Wait(Cause::Importer { failures }),
-            // Some voters have not described their etcd data, and one peer was not rolled back to
+            // Some voters have not described their etcd data, and one peer was not reverted to
             // etcd with this member. Wait, and name that peer as the cause.
             (Turn::Missing(_), Some(cause)) => Step::Wait(cause),
             // Wait until all voters, not only a majority, have described their etcd data. Example:
@@ -143,8 +143,8 @@ impl Rules<'_> {
                 // The peer waits to import the same etcd cluster.
                 Answer::Offer(offer) if offer.cluster_id == cluster_id => {
                     // Check that the peer has the member id that the local files list for its
-                    // address. A rollback to etcd changes the ids, so they can differ if only one
-                    // of the two members was rolled back.
+                    // address. A revert to etcd changes the ids, so they can differ if only one
+                    // of the two members was reverted.
                     let mut expected =
                         copy.voters.iter().filter(|voter| voter.address() == address.as_str());
                     if expected.any(|voter| voter.id != offer.member_id) {
@@ -207,7 +207,7 @@ impl Rules<'_> {
 
 /// Whether the cluster that sent `report` has a leader and holds all the data in `copy`.
 ///
-/// A leader alone is not enough. Example: members 1 and 2 are rolled back to etcd. Member 3 may
+/// A leader alone is not enough. Example: members 1 and 2 are reverted to etcd. Member 3 may
 /// lack their last writes, but still reports a leader until its election timeout.
 fn supersedes(report: &Report, copy: &EtcdCopy) -> bool {
     let committed = Position { term: report.committed.term.0, index: report.committed.index.0 };
@@ -215,7 +215,7 @@ fn supersedes(report: &Report, copy: &EtcdCopy) -> bool {
     report.has_leader == Some(true) && has_all
 }
 
-/// Whether the sender of `report`, if it were rolled back to etcd, would be in the same etcd
+/// Whether the sender of `report`, if it were reverted to etcd, would be in the same etcd
 /// cluster as `copy`.
 fn may_revert(copy: &EtcdCopy, report: &Report) -> bool {
     let is_member = copy.members.iter().any(|member| member.address() == report.address);

@@ -52,13 +52,13 @@ impl EtcdCopy {
     }
 
     /// Whether this member has run in the cluster that sent `report`. If so, its etcd files come
-    /// from a later restore or rollback, and must not displace that cluster.
+    /// from a later restore or revert, and must not displace that cluster.
     ///
-    /// Example: only member 1 is rolled back to etcd and migrated again. Members 2 and 3 keep
+    /// Example: only member 1 is reverted to etcd and migrated again. Members 2 and 3 keep
     /// serving.
     pub(in crate::start) fn was_in(&self, report: &Report) -> bool {
         // The member may have run under either of two ids. An imported member's id is derived from
-        // its name. A member that was added later has another id, which a rollback writes into
+        // its name. A member that was added later has another id, which a revert writes into
         // etcd's files.
         let ids = [self.own().map(id_of), NodeId::new(self.offer.member_id)];
         ids.into_iter().flatten().any(|id| has_met(report, id))

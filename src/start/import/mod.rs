@@ -17,7 +17,7 @@ pub mod decision;
 mod install;
 mod record;
 mod responder;
-pub(crate) mod rollback;
+pub(crate) mod revert;
 pub(crate) mod stale;
 
 use std::fmt::Display;

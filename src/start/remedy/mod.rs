@@ -81,7 +81,7 @@ pub enum Action {
     RunEtcd,
     /// Start raft-node on the members that run etcd.
     Migrate,
-    /// Roll the member at this address back to etcd's format, and start it as raft-node again.
+    /// Revert the member at this address to etcd's format, and start it as raft-node again.
     Revert(String),
     RevertAll,
     /// Follow the procedure that imports etcd's stale files, which were moved away after an earlier

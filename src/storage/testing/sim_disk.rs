@@ -3,7 +3,7 @@
 //!
 //! There are two kinds of crash, and both invalidate all open files. [`SimDisk::kill`] ends the
 //! process but keeps the page cache. [`SimDisk::power_cut`] keeps the synced data and a random part
-//! of the rest: a sector may revert to any version since the last sync, and a directory change may
+//! of the rest: a sector may return to any version since the last sync, and a directory change may
 //! be lost.
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ mod dry_run;
 mod empty_members;
 mod first_start_flags;
 mod fixture;
-mod rollback;
+mod revert;
 mod stale_files;
 
 use std::fs;
@@ -352,12 +352,12 @@ async fn migrated_member_refuses_to_start_if_etcd_has_run_again_since_the_import
     migrated.stop(Signal::TERM).await;
 
     etcd.start_etcd();
-    etcd.client().surely_put("key", "after the rollback").await;
+    etcd.client().surely_put("key", "after the revert").await;
     etcd.stop(Signal::TERM).await;
     assert!(migrated.refusal().await.contains("etcd has run again since the import"));
 
     fs::remove_dir_all(migrated.own_dir()).expect("remove");
     fs::remove_file(migrated.marker()).expect("remove");
     migrated.start_migrated();
-    assert_eq!(migrated.client().sure_value("key").await, Some(b"after the rollback".to_vec()));
+    assert_eq!(migrated.client().sure_value("key").await, Some(b"after the revert".to_vec()));
 }

@@ -42,7 +42,7 @@ fn type_everywhere(shell: &mut Shell, part: &str) {
     shell.type_example(part);
     for name in ["b", "c"] {
         let command = example.replace("--name a", &format!("--name {name}"));
-        shell.run(&command.replace("/etcd", &format!("/etcd{name}"))).expect("the rollback");
+        shell.run(&command.replace("/etcd", &format!("/etcd{name}"))).expect("the revert");
     }
 }
 

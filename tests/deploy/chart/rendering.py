@@ -178,7 +178,8 @@ def unsafe_values_fail_with_a_remedy():
          "auth: {rbac: {allowNoneAuthentication: false, create: true}}"),
         ("replicaCount: 0", "kubectl scale", "replicaCount: 1"),
         ("resourcesPreset: huge", "choose none, 2xlarge", "resourcesPreset: none"),
-        ("revertToEtcd: true, persistence: {enabled: false}", "Rollback", "revertToEtcd: true"),
+        ("revertToEtcd: true, persistence: {enabled: false}", "Revert to etcd",
+         "revertToEtcd: true"),
         ("replicaCount: 11", "at most 9", "replicaCount: 9"),
         ("backup: {enable: true}", "enable", "backup: {enabled: true}"),
     ]:  # fmt: skip

@@ -1,4 +1,4 @@
-"""The takeover from Bitnami's chart, and the rollback, with the commands that users get."""
+"""The takeover from Bitnami's chart, and the revert, with the commands that users get."""
 
 import json
 import re
@@ -91,8 +91,8 @@ class Takeover:
         self.space.has(self.replicas)
         assert self.space.pods()[0]["spec"]["containers"][0]["name"] == program
 
-    def roll_back(self, verdict: str) -> None:
-        output = "\n".join(self.type(line) for line in self.readme("Rollback"))
+    def revert(self, verdict: str) -> None:
+        output = "\n".join(self.type(line) for line in self.readme("Revert to etcd"))
         assert output.count(f"Verdict: {verdict}") == self.replicas, output
         self.assert_runs("etcd")
 
@@ -203,12 +203,12 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
     takeover.finish()
 
 
-def rollback_works_from_each_step(space: Namespace) -> None:
+def revert_works_from_each_step(space: Namespace) -> None:
     takeover = Takeover(space, 3)
     takeover.store_member_ids()
     with under_load(space):
         takeover.stop_etcd()
-        takeover.roll_back("nothing to revert")
+        takeover.revert("nothing to revert")
 
         takeover.stop_etcd()
         # One pod waits for the others.
@@ -216,7 +216,7 @@ def rollback_works_from_each_step(space: Namespace) -> None:
         takeover.upgrade()
         space.logs(0, "not ready")
         takeover.values["replicaCount"] = 3
-        takeover.roll_back("nothing to revert")
+        takeover.revert("nothing to revert")
 
         takeover.stop_etcd()
         takeover.values["raftNodeImage"] = WRONG_IMAGE
@@ -227,7 +227,7 @@ def rollback_works_from_each_step(space: Namespace) -> None:
         takeover.assert_runs("raft-node")
         space.etcdctl("put after takeover")
         space.release("rollback store 1", succeeds=False)
-        takeover.roll_back("reverted")
+        takeover.revert("reverted")
         takeover.restart_pod()
 
 
@@ -257,7 +257,7 @@ def takeover_keeps_tls_and_logins(space: Namespace) -> None:
         takeover.values["auth"]["peer"] = tls
         takeover.finish()
         assert_commands_work(lambda command: space.exec(0, command))
-        takeover.roll_back("reverted")
+        takeover.revert("reverted")
         takeover.restart_pod()
 
 
@@ -340,7 +340,7 @@ def preset_that_chart_0_4_ignored_sets_no_limit(space: Namespace) -> None:
 
 
 TESTS = [
-    rollback_works_from_each_step,
+    revert_works_from_each_step,
     takeover_waits_for_the_image_and_the_quota,
     takeover_keeps_tls_and_logins,
     takeover_waits_for_a_broken_pod_and_a_missing_voter,

@@ -134,7 +134,7 @@ impl Cluster {
         self.hosts[at].start(command);
     }
 
-    /// Rolls the member `at` back to etcd with `--revert`, and returns the command's output. As in
+    /// Reverts the member `at` to etcd with `--revert`, and returns the command's output. As in
     /// `start_grown`, `--initial-cluster` lists only the members up to `at`.
     pub fn revert(&self, at: usize, backup: Option<&Path>) -> String {
         let mut command = self.command(at, true, at + 1);

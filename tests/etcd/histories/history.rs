@@ -129,14 +129,14 @@ impl History {
         Ok(())
     }
 
-    /// Brings the migrated cluster into the state that `rollback` starts from. Afterwards a quorum
+    /// Brings the migrated cluster into the state that `revert` starts from. Afterwards a quorum
     /// still runs, and has answered every request.
-    pub async fn end_migrated(&mut self, rollback: Return) -> Fallible<()> {
-        if matches!(rollback, Return::Diverged | Return::Lagging) {
+    pub async fn end_migrated(&mut self, revert: Return) -> Fallible<()> {
+        if matches!(revert, Return::Diverged | Return::Lagging) {
             self.cluster.grow().await?;
             self.cluster.settle().await?;
             let at = self.cluster.leader().await?;
-            if matches!(rollback, Return::Diverged) {
+            if matches!(revert, Return::Diverged) {
                 let root = Session::root(&self.cluster.hosts[at]).await?;
                 let mut others = self.cluster.connected();
                 others.retain(|other| *other != at);
@@ -150,7 +150,7 @@ impl History {
             self.cluster.kill(&[at]);
         }
         self.some_requests().await?;
-        // End with a plain put, because the rollback refuses a log that ends with a password
+        // End with a plain put, because the revert refuses a log that ends with a password
         // change.
         self.cluster.surely(plain_put("a/0", 0)).await?;
         self.cluster.settle().await

@@ -3,7 +3,7 @@
 //!
 //! A seed determines the `plan` and the `requests` of a `history`, but not their timing. After the
 //! `migration`, raft-node must have the same `state` as etcd, or have refused the import for a
-//! reason that the plan provoked. After more requests, the `rollback` must give etcd the state that
+//! reason that the plan provoked. After more requests, the `revert` must give etcd the state that
 //! raft-node had.
 //!
 //! `ETCD` names the newest release's binary, and `OLDER_ETCDS` the folder with `etcd-3.4` and
@@ -19,7 +19,7 @@ mod migration;
 mod plan;
 mod proxy;
 mod requests;
-mod rollback;
+mod revert;
 mod session;
 mod state;
 
@@ -76,7 +76,7 @@ async fn attempt(etcd: &Path, plan: &Plan) -> Fallible<Tally> {
     }
     Box::pin(history.end(plan)).await.map_err(|why| format!("the ending: {why}"))?;
     Box::pin(migration::compare(&mut history.cluster, plan, &mut history.tally)).await?;
-    Box::pin(rollback::compare(&mut history, plan)).await.expect("the rollback succeeds");
+    Box::pin(revert::compare(&mut history, plan)).await.expect("the revert succeeds");
     Ok(history.tally)
 }
 

@@ -88,7 +88,7 @@ const LATER_STEPS: [Step; 7] = [
     Step::Expiry,
 ];
 
-/// The state in which the members are rolled back to etcd.
+/// The state in which the members are reverted to etcd.
 #[derive(Clone, Copy, Debug)]
 pub enum Return {
     /// `kill -9` right after a request, before the members have recorded that it is committed.
@@ -129,7 +129,7 @@ pub struct Plan {
     pub has_wal_dir: bool,
     /// The steps after the migration.
     pub later_steps: Vec<Step>,
-    pub rollback: Return,
+    pub revert: Return,
 }
 
 impl Plan {
@@ -160,8 +160,8 @@ impl Plan {
             later_steps: (0..2)
                 .map(|_| LATER_STEPS[rng.random_range(0..LATER_STEPS.len())])
                 .collect(),
-            // With this formula, the six default seeds cover every kind of rollback.
-            rollback: RETURNS[(seed + seed / 10) as usize % RETURNS.len()],
+            // With this formula, the six default seeds cover every kind of revert.
+            revert: RETURNS[(seed + seed / 10) as usize % RETURNS.len()],
         }
     }
 

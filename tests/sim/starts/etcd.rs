@@ -1,4 +1,4 @@
-//! A model of etcd on the same volumes, and of the rollback to etcd. A connected majority instantly
+//! A model of etcd on the same volumes, and of the revert to etcd. A connected majority instantly
 //! elects the member with the newest log, and copies that log.
 
 use std::sync::Arc;
@@ -227,7 +227,7 @@ impl World {
                 revert::is_import_unused(&record.outcome, log.applied.index, &log.restored.entries)
             })
         });
-        let decision = revert::decide(revert::RollbackFacts {
+        let decision = revert::decide(revert::RevertFacts {
             is_etcd_running: false,
             import: import::decision::decide(held.import.facts),
             has_etcds_data: volume.etcd().is_some(),

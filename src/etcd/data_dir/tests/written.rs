@@ -1,4 +1,4 @@
-//! Tests the directories that a rollback to etcd writes, by importing them again.
+//! Tests the directories that a revert to etcd writes, by importing them again.
 //! `tests/etcd/histories` starts etcd on such directories.
 
 use crate::backup::cluster::{Cluster, Peer};
@@ -84,7 +84,7 @@ fn directory_written_for_etcd_imports_as_the_same_store_for_any_commit_index() {
 }
 
 #[test]
-fn rollback_translates_only_membership_changes_that_etcd_can_express() {
+fn revert_translates_only_membership_changes_that_etcd_can_express() {
     let (voter, learner) = ((1, 1, false), (2, 1, true));
     let (at, next) = (Position { term: 1, index: 4 }, Position { term: 1, index: 5 });
     let (machine, before) = (Machine::new(), cluster(&[voter, learner]));
@@ -113,7 +113,7 @@ fn rollback_translates_only_membership_changes_that_etcd_can_express() {
 }
 
 #[test]
-fn rollback_to_etcd_refuses_an_uncommitted_entry_that_sets_a_password() {
+fn revert_to_etcd_refuses_an_uncommitted_entry_that_sets_a_password() {
     let (mut machine, mut tail) = (Machine::new(), Tail::default());
     let (name, password_hash) = (|| "ann".to_owned(), || "hash".into());
     let requests = [

@@ -42,7 +42,7 @@ pub struct Volume(Arc<Mutex<State>>);
 
 struct State {
     tree: Tree,
-    /// A copy of the tree from before each unsynced change. A power cut may revert to any of them.
+    /// A copy of the tree from before each unsynced change. A power cut may leave any of them.
     unsynced: Vec<Tree>,
     rng: Rng,
     log_sizes: Options,

@@ -47,7 +47,7 @@ enum Deed {
     GrowByPeers,
     Migrate,
     RemoveFromEtcd,
-    RollImageBack,
+    RunEtcdsImage,
     Revert,
     MoveClaims,
     CopyClaims,
@@ -56,7 +56,7 @@ enum Deed {
 use Deed::{
     Add, ChangeAddresses, CopyClaims, Damage, ForceElsewhere, GrowByPeers, Idle, LoseDisks,
     LoseMachine, LoseSite, Migrate, MoveClaims, RebuildOldest, Remove, RemoveFromEtcd, Replace,
-    Restart, Restore, RestoreOne, ReturnMachines, Revert, RollBackAll, RollBackOne, RollImageBack,
+    Restart, Restore, RestoreOne, ReturnMachines, Revert, RollBackAll, RollBackOne, RunEtcdsImage,
     SaveBackup, Stop, TakeSnapshots,
 };
 
@@ -79,7 +79,7 @@ impl Operator {
                 LoseMachine,
                 Migrate,
                 Migrate,
-                RollImageBack,
+                RunEtcdsImage,
                 Revert,
                 Revert,
                 Revert,
@@ -164,12 +164,12 @@ impl Operator {
             ChangeAddresses if self.is_healthy() => self.follow(&NEW_ADDRESSES, self.notes())?,
             RemoveFromEtcd => self.remove_from_etcd(host),
             GrowByPeers => self.grow_by_peers(),
-            Migrate | RollImageBack => {
+            Migrate | RunEtcdsImage => {
                 for at in some {
-                    self.world.run_program(at, matches!(deed, RollImageBack));
+                    self.world.run_program(at, matches!(deed, RunEtcdsImage));
                 }
             }
-            // Roll back to etcd only if there is a single history. The rollback command contacts no
+            // Revert to etcd only if there is a single history. The revert command contacts no
             // peers, so it cannot detect diverged members.
             Revert if !self.world.ledger.may_diverge || self.is_whole() => self.revert(&some)?,
             MoveClaims => self.move_claims(),

@@ -1,5 +1,5 @@
-//! Tests of rollback to etcd with `--revert`: when it is refused, and what happens to writes in
-//! flight. `tests/etcd/histories` compares the whole state after a rollback.
+//! Tests of the revert to etcd (`--revert`): when it is refused, and what happens to writes in
+//! flight. `tests/etcd/histories` compares the whole state after a revert.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ fn assert_nothing_to_revert(host: &Host, cause: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_to_etcd_discards_the_imported_data_if_no_leader_was_ever_elected() {
+async fn revert_to_etcd_discards_the_imported_data_if_no_leader_was_ever_elected() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "value").await;
     deployment.stop(Signal::TERM).await;
@@ -86,7 +86,7 @@ async fn rollback_to_etcd_discards_the_imported_data_if_no_leader_was_ever_elect
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_after_a_crash_under_load_loses_no_acknowledged_write() {
+async fn revert_after_a_crash_under_load_loses_no_acknowledged_write() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.stop(Signal::TERM).await;
     let [first, second, _] = &mut deployment.hosts[..] else { panic!("three") };
@@ -127,7 +127,7 @@ async fn rollback_after_a_crash_under_load_loses_no_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_to_etcd_checks_its_preconditions_before_changing_files() {
+async fn revert_to_etcd_checks_its_preconditions_before_changing_files() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     let of_etcd = format!("--revert={}", save(host, "etcd.db"));
@@ -162,14 +162,14 @@ async fn rollback_to_etcd_checks_its_preconditions_before_changing_files() {
     assert!(code == 78 && report.contains("--initial-advertise-peer-urls=https://"), "{report}");
     let wrong = format!("--initial-advertise-peer-urls=https://{}", host.peer_addr);
     assert_eq!(host.run_bare(&[&of_backup, &wrong]).0, 0);
-    // etcd has not run since the first rollback, so a second rollback with the right flags replaces
+    // etcd has not run since the first revert, so a second revert with the right flags replaces
     // the files.
     let (code, report) = host.run(&of_backup);
     assert!(code == 0 && report.contains("at http://") && !report.contains("already"), "{report}");
     assert!(host.run(&of_backup).1.contains("reverted already"));
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
-    // A rollback from a backup raises the Raft term, so that it exceeds the term in any later
+    // A revert from a backup raises the Raft term, so that it exceeds the term in any later
     // backup of the cluster.
     assert!(host.client().status().await.expect("status").raft_term > 1_000_000);
     host.stop(Signal::TERM).await;
@@ -180,7 +180,7 @@ async fn rollback_to_etcd_checks_its_preconditions_before_changing_files() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_to_etcd_needs_the_wal_dir_flag_only_if_the_path_was_not_recorded() {
+async fn revert_to_etcd_needs_the_wal_dir_flag_only_if_the_path_was_not_recorded() {
     let logs = tempfile::tempdir().expect("a directory");
     let wal_dir = logs.path().join("wal");
     let flag = format!("--wal-dir={}", wal_dir.display());
@@ -211,13 +211,13 @@ async fn rollback_to_etcd_needs_the_wal_dir_flag_only_if_the_path_was_not_record
     let [record, marker] = ["way-back", "etcd-wal-dir"].map(|name| host.own_dir().join(name));
     fs::rename(record, &marker).expect("rename");
     assert_refused(host, "--revert", "this member ran with --wal-dir");
-    // Imitate release 0.2.0, which does not record `--wal-dir`. The rollback can still infer from
+    // Imitate release 0.2.0, which does not record `--wal-dir`. The revert can still infer from
     // etcd's old files in `member.imported` that the flag was set.
     fs::remove_file(&marker).expect("remove");
     assert_refused(host, "--revert", "etcd ran with --wal-dir");
     fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
-    // Once etcd's old files are gone too, the rollback cannot detect that `--wal-dir` is missing. A
-    // second rollback with that flag corrects the log's location.
+    // Once etcd's old files are gone too, the revert cannot detect that `--wal-dir` is missing. A
+    // second revert with that flag corrects the log's location.
     assert_reverted(host, "--revert");
     host.flags.push(flag);
     assert_reverted(host, "--revert");
@@ -233,7 +233,7 @@ async fn rollback_to_etcd_needs_the_wal_dir_flag_only_if_the_path_was_not_record
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_to_etcd_omits_the_replica_of_a_cluster_configured_by_raft_variables() {
+async fn revert_to_etcd_omits_the_replica_of_a_cluster_configured_by_raft_variables() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join_replica(4, &[]).await;
     let mut hosts = [1, 2, 3, 4].map(|id| Host::new(cluster.root(), &format!("node{id}")));
@@ -279,12 +279,12 @@ async fn assert_is_root(host: &Host, name: &str) {
     user.client.kv().range(user.request(all)).await.expect("the user may read every key");
 }
 
-/// A rollback must keep the last change, although no member has recorded it as committed: the
+/// A revert must keep the last change, although no member has recorded it as committed: the
 /// commit index reaches the disk only with the next entry. etcd gets that change as a log entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn rollback_to_etcd_keeps_the_last_change_of_users_or_members() {
-    async fn roll_back(deployment: &mut Deployment) {
+async fn revert_to_etcd_keeps_the_last_change_of_users_or_members() {
+    async fn revert(deployment: &mut Deployment) {
         deployment.stop(Signal::KILL).await;
         deployment.hosts.iter().for_each(|host| assert_reverted(host, "--revert"));
         deployment.hosts.iter_mut().for_each(Host::start_etcd);
@@ -305,7 +305,7 @@ async fn rollback_to_etcd_keeps_the_last_change_of_users_or_members() {
     for host in &deployment.hosts {
         assert_is_root(host, "new").await;
     }
-    roll_back(&mut deployment).await;
+    revert(&mut deployment).await;
     assert_is_root(&deployment.hosts[1], "new").await;
 
     deployment.stop(Signal::TERM).await;
@@ -314,7 +314,7 @@ async fn rollback_to_etcd_keeps_the_last_change_of_users_or_members() {
     let urls = vec![format!("http://127.0.0.1:{}", harness::free_port())];
     let add = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
     ClusterClient::new(root.client.channel()).member_add(root.request(add)).await.expect("add");
-    roll_back(&mut deployment).await;
+    revert(&mut deployment).await;
     let root = User::login(&deployment.hosts[1], "root").await;
     let list = root.request(pb::MemberListRequest { linearizable: true });
     let listed = ClusterClient::new(root.client.channel()).member_list(list).await.expect("list");
@@ -328,7 +328,7 @@ async fn rollback_to_etcd_keeps_the_last_change_of_users_or_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_rolled_back_to_etcd_alone_can_rejoin_the_still_running_cluster() {
+async fn member_reverted_to_etcd_alone_can_rejoin_the_still_running_cluster() {
     let mut deployment = Deployment::of_hosts(3, &[]);
     deployment.start_migrated().await;
     deployment.hosts[0].client().surely_put("before", "the revert").await;

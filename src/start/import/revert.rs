@@ -1,4 +1,4 @@
-//! The settings that a rollback to etcd needs, recorded at each start (ADR 49).
+//! The settings that a revert to etcd needs, recorded at each start (ADR 49).
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::NodeConfig;
 
 pub(crate) const FILE: &str = "way-back";
-/// The only file that release 0.3.0 writes for a rollback. It exists if `--wal-dir` was set.
+/// The only file that release 0.3.0 writes for a revert. It exists if `--wal-dir` was set.
 pub(crate) const WAL_FLAG: &str = "etcd-wal-dir";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

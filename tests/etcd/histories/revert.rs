@@ -1,7 +1,7 @@
-//! Runs more steps on the migrated cluster, and rolls its directories back. Then compares etcd on
-//! those directories with raft-node on a copy from before the rollback.
+//! Runs more steps on the migrated cluster, and reverts its directories. Then compares etcd on
+//! those directories with raft-node on a copy from before the revert.
 //!
-//! A failure of raft-node or of the rollback fails the test without a retry.
+//! A failure of raft-node or of the revert fails the test without a retry.
 
 use std::path::PathBuf;
 
@@ -32,14 +32,14 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
         }
         Box::pin(history.take(*step)).await.map_err(|why| format!("{step:?}: {why}"))?;
     }
-    Box::pin(history.end_migrated(plan.rollback)).await?;
+    Box::pin(history.end_migrated(plan.revert)).await?;
     let History { cluster, tally, .. } = history;
     let at = cluster.leader().await?;
-    let backup = match plan.rollback {
+    let backup = match plan.revert {
         Return::Backup => Some(save(&cluster.hosts[at]).await?),
         _ => None,
     };
-    if matches!(plan.rollback, Return::Sigterm) {
+    if matches!(plan.revert, Return::Sigterm) {
         cluster.stop_all().await?;
     }
     cluster.kill_all();
@@ -60,8 +60,8 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
     }
     cluster.is_migrated = true;
     let ours = Box::pin(served(cluster, at)).await?;
-    migration::assert_equal(("raft-node", &ours), ("etcd after the rollback", &etcds));
-    tally.add(format!("rollback: {:?}", plan.rollback), 1);
+    migration::assert_equal(("raft-node", &ours), ("etcd after the revert", &etcds));
+    tally.add(format!("revert: {:?}", plan.revert), 1);
     Ok(())
 }
 
