@@ -1,5 +1,5 @@
 //! The commands that the chart and the manifests run: the preStop hook, `helm test`, and the job
-//! that a rollback to chart 0.3.0 runs.
+//! that a downgrade to chart 0.3.0 runs.
 
 pub(super) mod hold;
 mod remote;

@@ -1,5 +1,6 @@
 //! The command `raft-node shrink`: removes the members of surplus pods while those pods still run,
-//! so that a quorum remains at every step. Chart 0.3.0 runs it before an upgrade and a rollback.
+//! so that a quorum remains at every step. Chart 0.3.0 runs it in `helm upgrade` and
+//! `helm rollback`.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

@@ -91,7 +91,7 @@ impl RaftNode {
         if stale {
             mark(Mark::StaleSnapshotIgnored);
             // Ignore a snapshot of entries that are already committed here. Example: member 3 has
-            // applied and compacted 90 entries. A delayed snapshot up to 50 would roll it back.
+            // applied and compacted 90 entries. A delayed snapshot up to 50 would undo them.
             self.set_pending_ack(self.log.committed());
         } else if held {
             mark(Mark::SnapshotHeldAlready);

@@ -1,5 +1,5 @@
 //! The files on a pod's volume, beside the data directory. The chart of release 0.2.0 uses the same
-//! files, so an upgrade or a rollback keeps the member's id and the peer secret.
+//! files, so an upgrade or a downgrade keeps the member's id and the peer secret.
 
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind};

@@ -152,7 +152,7 @@ def pods_that_helm_does_not_know_join_no_cluster(space: Namespace) -> None:
     space.has(3)
 
 
-def members_follow_upgrades_and_rollbacks(space: Namespace) -> None:
+def members_follow_helm_upgrade_and_helm_rollback(space: Namespace) -> None:
     space.kubectl("create quota team --hard=limits.cpu=20,limits.memory=20Gi")
     limit = "--set=resources.limits.cpu=2"
     space.helm("install", limit)
@@ -231,7 +231,7 @@ def dependency_forms_a_cluster_with_a_password(space: Namespace) -> None:
     space.helm_test()
 
 
-def chart_0_3_is_upgraded_and_rolled_back(space: Namespace) -> None:
+def chart_0_3_is_upgraded_and_downgraded(space: Namespace) -> None:
     space.login = "--user=root:kept"
     space.helm("install", "--set=auth.rootPassword=kept", chart=previous_chart(space, "0.3.0"))
     space.begin(3)
@@ -248,7 +248,7 @@ def chart_0_3_is_upgraded_and_rolled_back(space: Namespace) -> None:
     assert space.members() == members
 
 
-def chart_0_4_is_upgraded_and_rolled_back(space: Namespace) -> None:
+def chart_0_4_is_upgraded_and_downgraded(space: Namespace) -> None:
     space.login = "--user=root:kept"
     space.helm("install", "--set=auth.rootPassword=kept", chart=previous_chart(space, "0.4.0"))
     space.begin(3)
@@ -431,7 +431,7 @@ def upgrade_keeps_the_members(space: Namespace, *values: str) -> None:
     assert secrets == [(space.volume(pod) / "peer-secret").read_text() for pod in ordinals]
 
 
-def previous_release_is_upgraded_and_rolled_back(space: Namespace) -> None:
+def previous_release_is_upgraded_and_downgraded(space: Namespace) -> None:
     chart, password = previous_chart(space), "--set=auth.rootPassword=kept"
     space.login = "--user=root:kept"
     space.helm("install", password, "--set=replicas=2", chart=chart)
@@ -577,14 +577,14 @@ def kubeadms_etcd_is_migrated(space: Namespace) -> None:
 # The long ones come first.
 TESTS = [
     empty_volumes_never_outvote_data,
-    previous_release_is_upgraded_and_rolled_back,
+    previous_release_is_upgraded_and_downgraded,
     bitnami_volumes_are_taken_over,
-    members_follow_upgrades_and_rollbacks,
+    members_follow_helm_upgrade_and_helm_rollback,
     members_follow_rendered_manifests,
     dependency_forms_a_cluster_with_a_password,
     *takeover.TESTS,
-    chart_0_3_is_upgraded_and_rolled_back,
-    chart_0_4_is_upgraded_and_rolled_back,
+    chart_0_3_is_upgraded_and_downgraded,
+    chart_0_4_is_upgraded_and_downgraded,
     failed_upgrade_costs_no_voter,
     longest_names_resolve,
     readme_commands_check_and_rebuild_a_member,

@@ -11,7 +11,7 @@ use scenarios::{of_the_earlier_release, release};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn rolling_upgrade_and_rollback_work_with_release_0_1_0() {
+async fn rolling_upgrade_and_downgrade_work_with_release_0_1_0() {
     scenarios::upgrade_and_downgrade_under_load(release("EARLIER_NODE")).await;
 }
 
@@ -35,7 +35,7 @@ async fn this_release_and_0_1_0_read_each_others_log_segments() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the build of fb6fc0d"]
-async fn rolling_upgrade_and_rollback_work_with_commit_fb6fc0d() {
+async fn rolling_upgrade_and_downgrade_work_with_commit_fb6fc0d() {
     scenarios::upgrade_and_downgrade_under_load(release("FB6FC0D_NODE")).await;
 }
 
@@ -53,7 +53,7 @@ async fn members_of_this_release_and_of_0_1_0_can_join_through_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn rolling_upgrade_and_rollback_work_with_release_0_2_0() {
+async fn rolling_upgrade_and_downgrade_work_with_release_0_2_0() {
     scenarios::upgrade_and_downgrade_under_load(release("SECOND_NODE")).await;
 }
 
@@ -71,7 +71,7 @@ async fn members_of_this_release_and_of_0_2_0_can_join_through_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn rolling_upgrade_and_rollback_work_with_release_0_3_0() {
+async fn rolling_upgrade_and_downgrade_work_with_release_0_3_0() {
     scenarios::upgrade_and_downgrade_under_load(release("THIRD_NODE")).await;
 }
 

@@ -1,4 +1,4 @@
-//! Tests the upgrade from the previous release, 0.4.0, and the rollback to it. `PREVIOUS_NODE`
+//! Tests the upgrade from the previous release, 0.4.0, and the downgrade to it. `PREVIOUS_NODE`
 //! names the binary of that release.
 
 mod forced;
@@ -8,7 +8,7 @@ use scenarios::release;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn rolling_upgrade_and_rollback_work_with_the_previous_release() {
+async fn rolling_upgrade_and_downgrade_work_with_the_previous_release() {
     scenarios::upgrade_and_downgrade_under_load(release("PREVIOUS_NODE")).await;
 }
 

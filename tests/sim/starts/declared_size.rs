@@ -164,8 +164,8 @@ pub fn failed_scale_down_removes_no_running_member() -> Result<(), Failed> {
 }
 
 /// A scale-down removes the member of a partitioned pod, because the pod seems gone. When the
-/// scale-down is rolled back, the pod must join again without being deleted first.
-pub fn removed_pod_rejoins_when_the_scale_down_is_rolled_back() -> Result<(), Failed> {
+/// scale-down is undone, the pod must join again without being deleted first.
+pub fn removed_pod_rejoins_when_the_scale_down_is_undone() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = Set::with_declaration(seed, 3)?;
         let cut_off = set.world.hosts[2].id;

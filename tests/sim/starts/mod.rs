@@ -99,7 +99,7 @@ const SHORT: &[NamedTest] = &trials![
     declared_size::number_of_voters_converges_to_the_statefulset_size,
     declared_size::new_member_is_not_removed_when_dns_reports_an_old_cluster_size,
     declared_size::failed_scale_down_removes_no_running_member,
-    declared_size::removed_pod_rejoins_when_the_scale_down_is_rolled_back,
+    declared_size::removed_pod_rejoins_when_the_scale_down_is_undone,
     random::damage_to_a_minority_of_data_directories_loses_no_write,
     random::diverged_histories_never_both_serve_after_contact,
     operator::simulated_procedures_have_as_many_steps_as_the_manual,
