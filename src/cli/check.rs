@@ -22,9 +22,9 @@ use crate::start::cause::Cause;
 use crate::start::pod;
 use crate::start::security::Security;
 
+use super::pod_check;
 use super::preview::{Content, Preview, preview};
 use super::revert::{self, Outcome, Reverted};
-use super::takeover;
 
 #[derive(Default)]
 struct Report {
@@ -91,7 +91,7 @@ impl Report {
             config.peer_secret_file.clone().filter(|_| !pod::derives_secret(config));
         let security = load(&NodeConfig { peer_secret_file, ..config.clone() });
         if let Ok(Security { peers: Some(port), .. }) = &security {
-            self.refusals.extend(takeover::handshake_fault(port, config.peer_advertise.host()));
+            self.refusals.extend(pod_check::handshake_fault(port, config.peer_advertise.host()));
         }
         self.certificates(config, security);
         if config.etcd_data_dir.is_none() {
@@ -99,7 +99,7 @@ impl Report {
         }
         let preview = pod::check_layout(config, pod).and_then(|()| preview(config));
         if let Ok(Preview::Due(content)) = &preview {
-            self.refusals.extend(takeover::faults(config, pod, content));
+            self.refusals.extend(pod_check::faults(config, pod, content));
         }
         self.directory(config, preview);
     }

@@ -12,9 +12,9 @@ mod kubernetes;
 mod local_member;
 mod outcome;
 mod path_argument;
+mod pod_check;
 mod preview;
 pub mod revert;
-mod takeover;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
 {{/* The commands that a refused upgrade prints. Each is one line for a POSIX shell. */}}
 
-{{- define "raft-node.takeoverSteps" -}}
+{{- define "raft-node.migrationSteps" -}}
 {{- $etcd := .Settings.etcd }}
 {{- $name := include "raft-node.name" . }}
 {{- $kubectl := include "raft-node.kubectl" . }}

@@ -7,7 +7,7 @@ cluster worse off, or would not do what the values ask for.
 {{- if .Settings.present }}
 {{- if ne (first .Settings.present.spec.template.spec.containers).name "raft-node" }}
 {{- include "raft-node.guardRestore" . }}
-{{- include "raft-node.guardTakeover" . }}
+{{- include "raft-node.guardMigration" . }}
 {{- end }}
 {{- include "raft-node.guardSelector" . }}
 {{- include "raft-node.guardShrink" . }}
@@ -46,7 +46,7 @@ cluster worse off, or would not do what the values ask for.
 {{- $isOfRelease := eq (get $annotations "meta.helm.sh/release-name") $.Release.Name }}
 {{- if and $isEtcd $isOfRelease (not (get $annotations "helm.sh/resource-policy")) }}
 {{- fail (print "this release runs etcd as " .metadata.name ", and the upgrade would begin an empty cluster as "
-  (include "raft-node.name" $) ". To take etcd's data over, set raftNodeImage, give a dependency the alias"
+  (include "raft-node.name" $) ". To migrate etcd's data, set raftNodeImage, give a dependency the alias"
   " etcd, and keep nameOverride and fullnameOverride. To run both, annotate etcd's StatefulSet with"
   " helm.sh/resource-policy=keep") }}
 {{- end }}

@@ -106,7 +106,7 @@ The quota {{ $quota.metadata.name }} demands {{ $key }}. Set resources, or resou
 {{- if and $added (gt $lack 0) }}
 {{- $amount := divf $lack 1000 }}
 {{- if regexMatch "memory|storage" $key }}{{ $amount = printf "%.0fMi" (divf $amount 1048576 | ceil) }}{{ end }}
-The quota {{ $quota.metadata.name }} has no room for the takeover. Raise its {{ $key }} by {{ $amount }}.
+The quota {{ $quota.metadata.name }} has no room for the migration. Raise its {{ $key }} by {{ $amount }}.
 {{- end }}
 {{- end }}
 {{- end }}

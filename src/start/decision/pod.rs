@@ -39,7 +39,7 @@ impl Rules<'_> {
         let formation = self.formation(None);
         let present = config.join.iter().filter_map(|addr| pod.address.ordinal_of(addr.as_str()));
         let mut others: BTreeSet<u64> = present.collect();
-        // Ordinals begin at 1, or at 0 in a set that was taken over from Bitnami's chart.
+        // Ordinals begin at 1, or at 0 in a set that was migrated from Bitnami's chart.
         let first = u64::from(!others.contains(&0));
         others.extend((first..first + initial_replicas).filter(|_| formation != Formation::Never));
         let is_awaited = others.remove(&ordinal);

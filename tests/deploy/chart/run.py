@@ -19,8 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import images
+import migration
 import pages
-import takeover
 from namespace import (
     CHART,
     HOLD_S,
@@ -38,7 +38,7 @@ from steps import OUR_IMAGE, SCRATCH, assert_commands_work, parent_chart, under_
 
 README = f"{CHART}/README.md"
 PLAIN_IMAGE = "--set=image.tag=latest"
-TAKE_OVER = f"--values={CHART}/ci/bitnami-values.yaml"
+BITNAMI_VALUES = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
 RELEASES = {"0.2.0": "9b9d9b0", "0.3.0": "77bbb127", "0.4.0": "a9044437"}
 
@@ -454,12 +454,12 @@ def previous_release_is_upgraded_and_downgraded(space: Namespace) -> None:
 
 def previous_release_on_bitnami_volumes_is_upgraded(space: Namespace) -> None:
     space.run_bitnami(3)
-    space.helm("install", TAKE_OVER, chart=previous_chart(space))
+    space.helm("install", BITNAMI_VALUES, chart=previous_chart(space))
     space.has(3)
     upgrade_keeps_the_members(space)
 
 
-def bitnami_volumes_are_taken_over(space: Namespace) -> None:
+def bitnami_volumes_are_migrated(space: Namespace) -> None:
     space.run_bitnami(3)
     assert "claims of Bitnami's chart" in space.helm("install", SAME_NAME, succeeds=False)
 
@@ -471,7 +471,7 @@ def bitnami_volumes_are_taken_over(space: Namespace) -> None:
     space.remove(rendered)
     space.kubectl("delete pvc data-store-etcd-3")
 
-    space.helm("install", TAKE_OVER)
+    space.helm("install", BITNAMI_VALUES)
     space.has(3)
     assert "claims of Bitnami's chart" in space.helm("upgrade", SAME_NAME, succeeds=False)
     assert_commands_work(lambda command: space.exec(0, command))
@@ -479,28 +479,28 @@ def bitnami_volumes_are_taken_over(space: Namespace) -> None:
     space.kubectl("delete pod store-etcd-0")
     space.has(3)
     for replicas in (2, 3):
-        space.helm("upgrade", TAKE_OVER, f"--set=replicas={replicas}")
+        space.helm("upgrade", BITNAMI_VALUES, f"--set=replicas={replicas}")
         space.has(replicas)
 
 
-def single_bitnami_volume_is_taken_over(space: Namespace) -> None:
+def single_bitnami_volume_is_migrated(space: Namespace) -> None:
     space.run_bitnami(1)
     one = "--set=replicas=1"
     space.name = "misspelt"
-    space.helm("install", TAKE_OVER, one, "--set=fullnameOverride=misspelt")
+    space.helm("install", BITNAMI_VALUES, one, "--set=fullnameOverride=misspelt")
     space.logs(0, "has no data of etcd")
     space.uninstall()
 
     space.name = "store-etcd"
-    space.helm("install", TAKE_OVER, one, "--set=podSecurityContext.runAsUser=65532")
+    space.helm("install", BITNAMI_VALUES, one, "--set=podSecurityContext.runAsUser=65532")
     space.logs(0, "set podSecurityContext.runAsUser to 1001")
-    space.helm("upgrade", TAKE_OVER, one)
+    space.helm("upgrade", BITNAMI_VALUES, one)
     space.has(1)
 
 
 def member_that_bitnami_removed_returns(space: Namespace) -> None:
     space.run_bitnami(3, removed=2)
-    space.helm("install", TAKE_OVER)
+    space.helm("install", BITNAMI_VALUES)
     space.has(3)
     assert (space.volume(2) / "removed/member").exists()
 
@@ -578,11 +578,11 @@ def kubeadms_etcd_is_migrated(space: Namespace) -> None:
 TESTS = [
     empty_volumes_never_outvote_data,
     previous_release_is_upgraded_and_downgraded,
-    bitnami_volumes_are_taken_over,
+    bitnami_volumes_are_migrated,
     members_follow_helm_upgrade_and_helm_rollback,
     members_follow_rendered_manifests,
     dependency_forms_a_cluster_with_a_password,
-    *takeover.TESTS,
+    *migration.TESTS,
     chart_0_3_is_upgraded_and_downgraded,
     chart_0_4_is_upgraded_and_downgraded,
     failed_upgrade_costs_no_voter,
@@ -599,7 +599,7 @@ TESTS = [
     late_password_is_reported_until_it_counts,
     pods_that_helm_does_not_know_join_no_cluster,
     manifests_grow_only_with_the_documented_patch,
-    single_bitnami_volume_is_taken_over,
+    single_bitnami_volume_is_migrated,
     member_that_bitnami_removed_returns,
     kubeadms_etcd_is_migrated,
 ]
@@ -630,7 +630,7 @@ def main() -> None:
     names = sys.argv[1:]
     tests = [test for test in TESTS if not names or test.__name__ in names]
     assert len(tests) >= len(names), f"not all are tests: {names}"
-    # The migration pauses the API for all tests.
+    # kubeadm's migration pauses the API for all tests.
     last = [test for test in tests if test == kubeadms_etcd_is_migrated]
     command = ["kubectl", "proxy", f"--port={PROXY_PORT}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as proxy, ThreadPoolExecutor(2) as pool:

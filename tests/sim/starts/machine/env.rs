@@ -51,8 +51,8 @@ pub struct Env {
     /// The number of the backup that `RAFT_RESTORE` names.
     pub restore: Option<u64>,
     pub bump: Bump,
-    /// Whether the pod takes over a volume claim from Bitnami's etcd chart.
-    pub takes_over: bool,
+    /// Whether the pod has a volume claim from Bitnami's etcd chart.
+    pub has_bitnami_claim: bool,
     /// The value of `RAFT_FORCE_NEW_CLUSTER`.
     pub force: Option<String>,
 }
@@ -71,7 +71,7 @@ impl Env {
             restore: None,
             overrides: Addresses::new(),
             bump: Bump::None,
-            takes_over: false,
+            has_bitnami_claim: false,
             force: None,
         }
     }
@@ -88,8 +88,11 @@ impl Env {
 
     /// Parses these settings with the production parser. On failure, returns its error message.
     pub fn config(&self, id: NodeId, formation: Formation) -> Result<Rc<NodeConfig>, String> {
-        let formation =
-            if self.takes_over { Formation::Never } else { self.formation.unwrap_or(formation) };
+        let formation = if self.has_bitnami_claim {
+            Formation::Never
+        } else {
+            self.formation.unwrap_or(formation)
+        };
         let bump = match self.bump {
             Bump::None => "",
             Bump::Number => "1000000000",
@@ -136,7 +139,10 @@ impl Env {
                 variables.extend([
                     ("RAFT_JOIN", self.join.join(",")),
                     ("RAFT_POD_VOLUME", ROOT.into()),
-                    ("RAFT_ETCD_DATA_DIR", if self.takes_over { ETCD_DIR } else { "" }.into()),
+                    (
+                        "RAFT_ETCD_DATA_DIR",
+                        if self.has_bitnami_claim { ETCD_DIR } else { "" }.into(),
+                    ),
                     ("RAFT_POD_UID", uid.to_string()),
                     ("RAFT_POD_INITIAL_REPLICAS", initial_replicas.to_string()),
                 ]);

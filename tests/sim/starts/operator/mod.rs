@@ -51,7 +51,7 @@ enum Installation {
     /// etcd itself, which is later migrated to `raft-node etcd` with the same flags.
     Etcd,
     Pods,
-    /// Bitnami's chart, which this project's chart takes over later.
+    /// Bitnami's chart, which this project's chart replaces later.
     EtcdPods,
 }
 
@@ -198,7 +198,7 @@ impl Operator {
         for at in 0..size {
             let env = &mut operator.world.hosts[at].env;
             env.deployment = deployment;
-            env.takes_over = installation == Installation::EtcdPods;
+            env.has_bitnami_claim = installation == Installation::EtcdPods;
             operator.world.run_program(
                 at,
                 matches!(installation, Installation::Etcd | Installation::EtcdPods),

@@ -248,7 +248,7 @@ impl Operator {
         self.deployment = Deployment::Pod { initial_replicas: size, uid: self.world.now };
         for host in &mut self.world.hosts {
             host.env.deployment = self.deployment;
-            host.env.takes_over = false;
+            host.env.has_bitnami_claim = false;
         }
         // Discard the volume snapshots, because they belong to the volume claims of the old Helm
         // release.

@@ -28,7 +28,7 @@ const SCENARIOS: [(&str, Installation, Scenario); 10] = [
         operator.add(false)
     }),
     ("import", Installation::Etcd, migrate),
-    ("takeover with a removed pod", Installation::EtcdPods, |operator| {
+    ("migration with a removed pod", Installation::EtcdPods, |operator| {
         operator.remove_from_etcd(2);
         migrate(operator)
     }),

@@ -1,4 +1,4 @@
-"""The takeover from Bitnami's chart, and the revert, with the commands that users get."""
+"""The migration from Bitnami's chart, and the revert, with the commands that users get."""
 
 import json
 import re
@@ -16,12 +16,12 @@ def printed_commands(message: str) -> list[str]:
     return re.findall(r"^ +(kubectl .*)$", message, re.MULTILINE)
 
 
-class Takeover:
+class Migration:
     """A release with real etcd, which stands for one with Bitnami's chart, and its next chart."""
 
     def __init__(self, space: Namespace, replicas: int, **labels: str) -> None:
         self.space, self.replicas = space, replicas
-        self.folder = SCRATCH / f"{space.namespace}-takeover"
+        self.folder = SCRATCH / f"{space.namespace}-migration"
         old = self.folder / "old"
         (old / "templates").mkdir(parents=True)
         (old / "Chart.yaml").write_text("{apiVersion: v2, name: etcd, version: 1.0.0}")
@@ -105,48 +105,48 @@ class Takeover:
         self.assert_runs("etcd")
 
 
-def takeover_waits_for_a_broken_pod_and_a_missing_voter(space: Namespace) -> None:
-    takeover = Takeover(space, 3)
+def migration_waits_for_a_broken_pod_and_a_missing_voter(space: Namespace) -> None:
+    migration = Migration(space, 3)
     with under_load(space):
         added = space.etcdctl("member add absent --peer-urls=http://absent.invalid:2380").split()[1]
-        takeover.assert_check_fails(f"etcdctl member remove {added}")
+        migration.assert_check_fails(f"etcdctl member remove {added}")
         space.etcdctl(f"member remove {added}", repeated="member not found")
 
         space.kubectl("delete pvc data-store-etcd-2 --wait=false")
         space.kubectl("delete pod store-etcd-2")
         space.logs(2, "has already been bootstrapped")
-        takeover.assert_refused("store-etcd-2 is not ready")
+        migration.assert_refused("store-etcd-2 is not ready")
         space.etcdctl(f"member remove {space.members()['store-etcd-2']}", repeated="not found")
         space.run_only(0, 1)
         space.kubectl("delete pvc data-store-etcd-2")
         space.settle(2)
-        takeover.finish()
+        migration.finish()
 
 
-def takeover_waits_for_the_image_and_the_quota(space: Namespace) -> None:
-    takeover = Takeover(space, 3)
+def migration_waits_for_the_image_and_the_quota(space: Namespace) -> None:
+    migration = Migration(space, 3)
     with under_load(space):
-        takeover.values["raftNodeImage"] = WRONG_IMAGE
-        takeover.assert_check_fails("ErrImagePull")
-        takeover.values["raftNodeImage"] = "raft-node:etcd"
+        migration.values["raftNodeImage"] = WRONG_IMAGE
+        migration.assert_check_fails("ErrImagePull")
+        migration.values["raftNodeImage"] = "raft-node:etcd"
         space.kubectl("delete pod --selector=raft-node/check")
 
         # Room for etcd's pods, and for one more of their size.
         space.kubectl("create quota team --hard=limits.memory=1536Mi,services=3,secrets=2")
         until("the quota counts", lambda: space.get("quota team")["status"].get("used"))
-        takeover.assert_refused("demands limits.memory")
-        takeover.values["resourcesPreset"] = "small"
-        takeover.assert_refused("limits.memory by 768Mi")
-        takeover.values["resourcesPreset"] = "micro"
-        takeover.assert_refused("services by 1")
-        takeover.assert_refused("secrets by 1")
+        migration.assert_refused("demands limits.memory")
+        migration.values["resourcesPreset"] = "small"
+        migration.assert_refused("limits.memory by 768Mi")
+        migration.values["resourcesPreset"] = "micro"
+        migration.assert_refused("services by 1")
+        migration.assert_refused("secrets by 1")
         space.kubectl("patch quota team --patch='spec: {hard: {services: 4, secrets: 3}}'")
-        takeover.finish()
+        migration.finish()
 
 
-def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
-    takeover = Takeover(space, 1)
-    fitting = takeover.values
+def migration_checks_settings_policies_and_size(space: Namespace) -> None:
+    migration = Migration(space, 1)
+    fitting = migration.values
     for number in range(52):
         space.etcdctl(f"put large/{number}", "x" * 1_000_000)
     labels = "app.kubernetes.io/name=etcd app.kubernetes.io/instance=store"
@@ -157,7 +157,7 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
         policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
         policy |= {"metadata": {"name": name}, "spec": {"policyTypes": ["Egress"]}}
         space.kubectl("create -f -", json.dumps(policy))
-    takeover.assert_refused("allowExternalEgress")
+    migration.assert_refused("allowExternalEgress")
     fitting["networkPolicy"] = {"allowExternalEgress": True}
     for values, cause in [
         ({"persistence": {"enabled": False}}, "persistence.enabled=true"),
@@ -169,8 +169,8 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
         ({"backup": {"enabled": True}}, "backup.volume"),
         ({"serviceMonitor": {"enabled": True}}, "operator is not installed"),
     ]:
-        takeover.values = fitting | values
-        takeover.assert_refused(cause)
+        migration.values = fitting | values
+        migration.assert_refused(cause)
     for values, cause in [
         ({"resourcesPreset": "nano"}, "the quota is"),
         ({"env": {"RAFT_MAX_TXN_OPS": "it's `many`"}}, "it's `many`"),
@@ -178,20 +178,20 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
         ({"volumePermissions": {"enabled": True}}, "PodSecurity"),
         ({"sidecars": [{"name": "unconfined", "image": "raft-node:etcd"}]}, "PodSecurity"),
     ]:
-        takeover.values = fitting | values
-        takeover.assert_check_fails(cause)
+        migration.values = fitting | values
+        migration.assert_check_fails(cause)
 
     space.kubectl("delete networkpolicy store-etcd")
     space.kubectl(f"label namespace {space.namespace} pod-security.kubernetes.io/enforce-")
-    takeover.values = fitting | {"initContainers": [{"name": "first", "image": WRONG_IMAGE}]}
-    takeover.assert_check_fails("ErrImagePull")
+    migration.values = fitting | {"initContainers": [{"name": "first", "image": WRONG_IMAGE}]}
+    migration.assert_check_fails("ErrImagePull")
     space.kubectl("annotate statefulset store-etcd helm.sh/resource-policy=keep")
-    takeover.type("helm upgrade RELEASE CHART --set etcd.nameOverride=other --dry-run=server")
+    migration.type("helm upgrade RELEASE CHART --set etcd.nameOverride=other --dry-run=server")
     sidecar = {"name": "more", "image": "docker.io/local/pause:1"}
     sidecar["volumeMounts"] = [{"name": "empty-dir", "mountPath": "/tmp"}]
     # The plain image has no `true`.
     plain = {"name": "first", "image": "raft-node:latest", "imagePullPolicy": "Never", "args": ["-V"]}
-    takeover.values = fitting | {
+    migration.values = fitting | {
         "resourcesPreset": "micro",
         "volumePermissions": {"enabled": True},
         "sidecars": [sidecar],
@@ -200,38 +200,38 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
         "auth": {"rootPassword": "new"},
         "backup": {"enabled": True, "volume": {"emptyDir": {}}},
     }
-    takeover.finish()
+    migration.finish()
 
 
 def revert_works_from_each_step(space: Namespace) -> None:
-    takeover = Takeover(space, 3)
-    takeover.store_member_ids()
+    migration = Migration(space, 3)
+    migration.store_member_ids()
     with under_load(space):
-        takeover.stop_etcd()
-        takeover.revert("nothing to revert")
+        migration.stop_etcd()
+        migration.revert("nothing to revert")
 
-        takeover.stop_etcd()
+        migration.stop_etcd()
         # One pod waits for the others.
-        takeover.values["replicaCount"] = 1
-        takeover.upgrade()
+        migration.values["replicaCount"] = 1
+        migration.upgrade()
         space.logs(0, "not ready")
-        takeover.values["replicaCount"] = 3
-        takeover.revert("nothing to revert")
+        migration.values["replicaCount"] = 3
+        migration.revert("nothing to revert")
 
-        takeover.stop_etcd()
-        takeover.values["raftNodeImage"] = WRONG_IMAGE
-        takeover.upgrade()
+        migration.stop_etcd()
+        migration.values["raftNodeImage"] = WRONG_IMAGE
+        migration.upgrade()
         until("three failed pulls", lambda: space.kubectl("get pods").count("ImagePull") == 3)
-        takeover.values["raftNodeImage"] = "raft-node:etcd"
-        takeover.upgrade()
-        takeover.assert_runs("raft-node")
-        space.etcdctl("put after takeover")
+        migration.values["raftNodeImage"] = "raft-node:etcd"
+        migration.upgrade()
+        migration.assert_runs("raft-node")
+        space.etcdctl("put after migration")
         space.release("rollback store 1", succeeds=False)
-        takeover.revert("reverted")
-        takeover.restart_pod()
+        migration.revert("reverted")
+        migration.restart_pod()
 
 
-def takeover_keeps_tls_and_logins(space: Namespace) -> None:
+def migration_keeps_tls_and_logins(space: Namespace) -> None:
     folder, service = SCRATCH / f"{space.namespace}-tls", f"{space.namespace}.svc.cluster.local"
     names = f"DNS:store-etcd,DNS:store-etcd.{service},DNS:*.store-etcd-headless.{service}"
     issue = f"enter {folder}; authority ca ca; issue ca tls root subjectAltName={names}"
@@ -246,74 +246,74 @@ def takeover_keeps_tls_and_logins(space: Namespace) -> None:
         space.login += f" --{flag.lower()}={folder}/tls/{file}.pem"
     space.kubectl("create configmap etcd-settings --from-env-file=/dev/stdin", "\n".join(settings))
     space.scheme, certificate = "https", space.login
-    takeover = Takeover(space, 3)
-    takeover.store_member_ids()
+    migration = Migration(space, 3)
+    migration.store_member_ids()
     space.enable_authentication("old")
     space.login += certificate
     tls = {"secureTransport": True, "existingSecret": "etcd-tls", "caFilename": "ca.pem"}
-    takeover.values["auth"] = {"client": tls, "rbac": {"create": True, "rootPassword": "old"}}
+    migration.values["auth"] = {"client": tls, "rbac": {"create": True, "rootPassword": "old"}}
     with under_load(space):
-        takeover.assert_check_fails("TLS is on between")
-        takeover.values["auth"]["peer"] = tls
-        takeover.finish()
+        migration.assert_check_fails("TLS is on between")
+        migration.values["auth"]["peer"] = tls
+        migration.finish()
         assert_commands_work(lambda command: space.exec(0, command))
-        takeover.revert("reverted")
-        takeover.restart_pod()
+        migration.revert("reverted")
+        migration.restart_pod()
 
 
-def takeover_first_removes_what_loses_members(space: Namespace) -> None:
-    takeover = Takeover(space, 2)
+def migration_first_removes_what_loses_members(space: Namespace) -> None:
+    migration = Migration(space, 2)
     hook = {"preStop": {"exec": {"command": ["true"]}}}
     container = {"name": "etcd", "lifecycle": hook, "readinessProbe": None}
     retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
     patch = {"spec": {"template": {"spec": {"containers": [container]}}, **retention}}
     space.kubectl(f"patch statefulset store-etcd --patch='{json.dumps(patch)}'")
     space.has(2)
-    fitting = takeover.values
+    fitting = migration.values
     with under_load(space):
-        takeover.values = fitting | {"replicaCount": 1}
-        takeover.assert_refused("replicaCount=2")
-        takeover.values = fitting | {"podAntiAffinityPreset": "hard"}
-        takeover.assert_refused("share a node")
-        takeover.values = fitting
-        keep_claims, _, _, check, stop = printed_commands(takeover.upgrade(succeeds=False))
-        takeover.type(check)
-        assert "would lose members or claims" in takeover.type(stop, succeeds=False)
-        takeover.type(keep_claims)
-        assert "would lose members or claims" in takeover.type(stop, succeeds=False)
-        takeover.finish()
+        migration.values = fitting | {"replicaCount": 1}
+        migration.assert_refused("replicaCount=2")
+        migration.values = fitting | {"podAntiAffinityPreset": "hard"}
+        migration.assert_refused("share a node")
+        migration.values = fitting
+        keep_claims, _, _, check, stop = printed_commands(migration.upgrade(succeeds=False))
+        migration.type(check)
+        assert "would lose members or claims" in migration.type(stop, succeeds=False)
+        migration.type(keep_claims)
+        assert "would lose members or claims" in migration.type(stop, succeeds=False)
+        migration.finish()
 
 
-def takeover_needs_no_running_etcd(space: Namespace) -> None:
-    takeover = Takeover(space, 1)
+def migration_needs_no_running_etcd(space: Namespace) -> None:
+    migration = Migration(space, 1)
     space.kubectl(f"set image statefulset/store-etcd etcd={WRONG_IMAGE}")
     until("a failed pull", lambda: "ImagePull" in space.kubectl("get pods"))
-    takeover.finish()
+    migration.finish()
     pods = space.uids()
     space.release("rollback store 1", succeeds=False)
-    takeover.values["replicaCount"] = 3
-    takeover.upgrade()
+    migration.values["replicaCount"] = 3
+    migration.upgrade()
     space.has(3)
     assert pods < space.uids()
 
 
-def takeover_works_by_rendering_alone(space: Namespace) -> None:
-    takeover = Takeover(space, 1, component="etcd")
+def migration_works_by_rendering_alone(space: Namespace) -> None:
+    migration = Migration(space, 1, component="etcd")
     space.kubectl("delete secret --selector=owner=helm")
     apply = "helm template RELEASE CHART --values VALUES --skip-tests | kubectl apply -f -"
-    [check] = takeover.readme("From Bitnami's chart")
+    [check] = migration.readme("From Bitnami's chart")
     with under_load(space):
-        assert "Forbidden" in takeover.type(f"{apply} --dry-run=server", succeeds=False)
-        takeover.values["auth"] = {"rbac": {"create": True}}
-        assert "generated password" in takeover.type(check, succeeds=False)
+        assert "Forbidden" in migration.type(f"{apply} --dry-run=server", succeeds=False)
+        migration.values["auth"] = {"rbac": {"create": True}}
+        assert "generated password" in migration.type(check, succeeds=False)
         space.kubectl("create secret generic store-etcd --from-literal=etcd-root-password=old")
-        takeover.values["auth"]["rbac"]["rootPassword"] = "new"
-        assert "replace the password" in takeover.type(check, succeeds=False)
-        takeover.values["auth"]["rbac"]["rootPassword"] = "old"
-        for command in printed_commands(takeover.type(check, succeeds=False)):
-            takeover.type(command)
-        takeover.type(apply)
-        takeover.assert_runs("raft-node")
+        migration.values["auth"]["rbac"]["rootPassword"] = "new"
+        assert "replace the password" in migration.type(check, succeeds=False)
+        migration.values["auth"]["rbac"]["rootPassword"] = "old"
+        for command in printed_commands(migration.type(check, succeeds=False)):
+            migration.type(command)
+        migration.type(apply)
+        migration.assert_runs("raft-node")
 
 
 def only_a_rendered_password_is_immutable(space: Namespace) -> None:
@@ -341,13 +341,13 @@ def preset_that_chart_0_4_ignored_sets_no_limit(space: Namespace) -> None:
 
 TESTS = [
     revert_works_from_each_step,
-    takeover_waits_for_the_image_and_the_quota,
-    takeover_keeps_tls_and_logins,
-    takeover_waits_for_a_broken_pod_and_a_missing_voter,
-    takeover_checks_settings_policies_and_size,
-    takeover_first_removes_what_loses_members,
-    takeover_needs_no_running_etcd,
-    takeover_works_by_rendering_alone,
+    migration_waits_for_the_image_and_the_quota,
+    migration_keeps_tls_and_logins,
+    migration_waits_for_a_broken_pod_and_a_missing_voter,
+    migration_checks_settings_policies_and_size,
+    migration_first_removes_what_loses_members,
+    migration_needs_no_running_etcd,
+    migration_works_by_rendering_alone,
     only_a_rendered_password_is_immutable,
     preset_that_chart_0_4_ignored_sets_no_limit,
 ]

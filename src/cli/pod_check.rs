@@ -23,7 +23,7 @@ use super::preview::Content;
 /// The disk space for a member's first log segments.
 const LOG_BYTES: u64 = 64 << 20;
 
-/// Lists the problems that would keep the cluster from serving after the takeover.
+/// Lists the problems that would keep the cluster from serving after the migration.
 pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<String> {
     let ordinals =
         config.join.iter().filter_map(|address| pod.address.ordinal_of(address.as_str()));
@@ -89,7 +89,7 @@ fn scheme_fault(members: &[Member], has_peer_tls: bool) -> Option<String> {
             let state = if has_peer_tls { "off" } else { "on" };
             format!(
                 "the new peer TLS setting differs from etcd's: TLS is {state} between etcd's \
-                 members. Keep it {state} until after the takeover"
+                 members. Keep it {state} until after the migration"
             )
         },
     )

@@ -1,16 +1,16 @@
 {{/*
 Fails every upgrade over etcd's StatefulSet, because etcd's pods must stop together (ADR 58). The
-message names what would keep the members from starting, or else has the commands for the takeover.
+message names what would keep the members from starting, or else has the commands for the migration.
 */}}
-{{- define "raft-node.guardTakeover" -}}
+{{- define "raft-node.guardMigration" -}}
 {{- include "raft-node.findEtcd" . }}
 {{- $name := include "raft-node.name" . }}
 {{- with print (include "raft-node.podFaults" .) (include "raft-node.objectFaults" .) (include "raft-node.quotaFaults" .) }}
 {{- $place := eq $.Chart.Name "raft-node" | ternary "" (printf " All values are under `%s:`." $.Chart.Name) }}
-{{- fail (print "raft-node could not take over from " $name ". Nothing was changed: leave etcd running, remove"
+{{- fail (print "raft-node could not replace " $name ". Nothing was changed: leave etcd running, remove"
   " these causes, and repeat the upgrade." $place "\n" (replace "\n" "\n  - " .) "\n") }}
 {{- end }}
-{{- fail (include "raft-node.takeoverSteps" .) }}
+{{- fail (include "raft-node.migrationSteps" .) }}
 {{- end }}
 
 {{/* Sets `.Settings.etcd`. A StatefulSet that is scaled to 0 stands for `replicas` members. */}}
@@ -59,7 +59,7 @@ The pod {{ $name }} still has the hook that removes its member. Finish the updat
 {{- $nodes = append $nodes (dig "spec" "nodeName" $name $pod) }}
 {{- end }}
 {{- if and (eq $s.antiAffinity "required") (not $s.affinity) (ne (len $nodes) (len (uniq $nodes))) }}
-Two of etcd's pods share a node. Set podAntiAffinityPreset=soft and antiAffinity=preferred until after the takeover.
+Two of etcd's pods share a node. Set podAntiAffinityPreset=soft and antiAffinity=preferred until after the migration.
 {{- end }}
 {{- end }}
 
@@ -75,21 +75,21 @@ The upgrade would delete the ServiceAccount {{ . }}. Set serviceAccount.create=t
 {{- end }}
 {{- range list $s.auth.existingSecret (include "raft-node.clientSecret" .) (include "raft-node.peerSecret" .) | compact | uniq }}
 {{- if not (lookup "v1" "Secret" $namespace .) }}
-The Secret {{ . }} does not exist. Create it. If an issuerRef is to create it, use an existingSecret until after the takeover.
+The Secret {{ . }} does not exist. Create it. If an issuerRef is to create it, use an existingSecret until after the migration.
 {{- else if include "raft-node.isOfEtcdsChart" (list $ "Secret" .) }}
 The upgrade would delete the Secret {{ . }}. Annotate it with helm.sh/resource-policy=keep.
 {{- end }}
 {{- end }}
 {{- with and $s.isDropIn $s.auth.rootPassword (lookup "v1" "Secret" $namespace $name | dig "data" $s.auth.existingSecretKey "") }}
 {{- if ne (b64dec .) $s.auth.rootPassword }}
-The upgrade would replace the password in the Secret {{ $name }}, and not root's. Keep that password until after the takeover.
+The upgrade would replace the password in the Secret {{ $name }}, and not root's. Keep that password until after the migration.
 {{- end }}
 {{- end }}
 {{- if and $s.auth.isGenerated .Release.IsInstall }}
 Only `helm upgrade` keeps a generated password. Put root's password into auth.rbac.rootPassword or auth.rbac.existingSecret.
 {{- end }}
 {{- if and $s.backup.enabled (not $s.backup.volume) (not (lookup "v1" "PersistentVolumeClaim" $namespace (printf "backup-%s-0" $name))) }}
-The claims for backups do not exist, and might not bind. Set backup.volume, or enable backup after the takeover.
+The claims for backups do not exist, and might not bind. Set backup.volume, or enable backup after the migration.
 {{- end }}
 {{- if and (or $s.serviceMonitor.enabled $s.passed.podMonitor) (not (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1")) }}
 The Prometheus operator is not installed. Disable serviceMonitor and metrics.podMonitor.
