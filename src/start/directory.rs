@@ -167,7 +167,7 @@ impl Log {
             revision: replayed.machine.store().revision(),
             members: replayed.restored.membership().clone(),
             cluster_id: forced.as_ref().map_or(cluster.cluster_id, |new| new.cluster_id),
-            lineage: Lineage { origin_ms: storage::FOUNDED.read(disk)?, family, ancestry },
+            lineage: Lineage { founded_ms: storage::FOUNDED.read(disk)?, family, ancestry },
             forced,
             refusals: 0,
             nonce: 0,

@@ -1,6 +1,6 @@
 //! The I/O for [`Survey`]: exchanges reports with the other members, and carries out the survey's
-//! decisions. It sets how far the engine takes part in Raft. It also saves the lineage (the origin
-//! of the cluster's history) and any fence (a marker that forbids serving the data directory).
+//! decisions. It sets how far the engine takes part in Raft. It also saves the [`Lineage`], and any
+//! fence (a marker that forbids serving the data directory).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -349,7 +349,7 @@ impl Task {
     }
 
     /// Carries out the survey's decisions: sets how far the engine takes part in Raft, and saves
-    /// the lineage (the origin of the cluster's history) if it has changed.
+    /// the lineage if it has changed.
     async fn apply_decisions(&mut self, local: &Local) -> Option<()> {
         self.survey.check(local);
         // Restrict the engine before the write, so that a slow disk cannot delay a restriction.
@@ -396,9 +396,9 @@ impl Task {
             }
             Err(error) => {
                 let text = format!(
-                    "cannot store the cluster's origin, and keeps trying: {error}. An empty member \
-                     receives no data until this write succeeds. Free space in the data directory, \
-                     or fix the named file"
+                    "cannot store the cluster's lineage, and keeps trying: {error}. An empty \
+                     member receives no data until this write succeeds. Free space in the data \
+                     directory, or fix the named file"
                 );
                 if self.lineage_write_failure.is_none() {
                     warn!("this member {text}");

@@ -14,13 +14,13 @@ use super::succession;
 
 /// Why `member` has to stop, given the report of `reporter`.
 pub(super) fn reason_to_stop(member: &Report, reporter: &Report) -> Option<FenceReason> {
-    if let Some(origin_ms) = reporter.superseded_by {
+    if let Some(founded_ms) = reporter.superseded_by {
         // The reporter's history was superseded, so the members that share it stop too. Example:
         // member 3 has the original data, and is down. Members 1 and 2 form a new cluster by
         // accident, and member 4 joins it. Member 3 returns and stops member 1. Member 1's report
         // then stops member 4, even if member 4 cannot reach member 3.
         let have_met = member.knows(reporter) && reporter.knows(member);
-        let follows = have_met && member.origin_ms > origin_ms && reporter.has_history();
+        let follows = have_met && member.founded_ms > founded_ms && reporter.has_history();
         mutate!(SideNotTold => let follows = false);
         return follows.then_some(FenceReason::Superseded);
     }
@@ -71,7 +71,7 @@ fn is_superseded(member: &Report, reporter: &Report) -> bool {
     if is_contested != contests && (!differ || contested.may_list(other.id)) {
         return is_contested;
     }
-    let order = member.origin_ms.cmp(&reporter.origin_ms);
+    let order = member.founded_ms.cmp(&reporter.founded_ms);
     mutate!(OlderYields => let order = order.reverse());
     (is_contested || contests || differ) && order.is_gt()
 }
@@ -99,7 +99,7 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
             || is_left_out_of_restore(member, reporter))
         .then_some(FenceReason::Emptied);
     }
-    let is_later = member.origin_ms > reporter.origin_ms;
+    let is_later = member.founded_ms > reporter.founded_ms;
     mutate!(RestoreYields if is_later && reporter.has_history() => {
         return Some(FenceReason::Superseded);
     });
@@ -117,7 +117,7 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
     } else if member.has_history() {
         // A later restore of most voters replaces the old cluster. Example: members 1 and 2 are
         // restored from a backup while member 3 is down. Member 3 stops when it returns.
-        let is_restored = !reporter_began_empty && member.origin_ms < reporter.origin_ms;
+        let is_restored = !reporter_began_empty && member.founded_ms < reporter.founded_ms;
         (is_restored && succession::is_majority_restored(member, reporter))
             .then_some(FenceReason::Replaced)
     } else {

@@ -212,7 +212,7 @@ impl Survey {
             return Some(Finding::Forced);
         }
         if reason == FenceReason::Superseded {
-            self.superseded_by = Some(sender.superseded_by.unwrap_or(sender.origin_ms));
+            self.superseded_by = Some(sender.superseded_by.unwrap_or(sender.founded_ms));
         }
         self.fence(stop, own, sender);
         None
@@ -268,7 +268,7 @@ impl Survey {
             }
             return own.leads.then_some(Finding::Contradicts);
         }
-        self.learn_origin(own, sender);
+        self.learn_founding_time_and_family(own, sender);
         if self.rollback.is_none() && compare::is_rolled_back(own, sender) {
             let fence = fence(FenceReason::RolledBack, own, sender);
             self.rollback =

@@ -13,11 +13,12 @@ use crate::testpoints::mutate;
 use super::Survey;
 use super::report::{LogView, Report};
 
-/// The origin of a history. Members of the history copy it from each other, and store it.
+/// What relates a history to other histories. Members of the history copy the lineage from each
+/// other, and store it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// See [`Report::origin_ms`].
-    pub origin_ms: u64,
+    /// See [`Report::founded_ms`].
+    pub founded_ms: u64,
     /// See [`Report::family`].
     pub family: Option<u64>,
     /// See [`Report::ancestry`].
@@ -28,20 +29,20 @@ impl Lineage {
     /// Stores the lineage of the cluster `cluster_id`, durably.
     pub fn write<D: Disk>(&self, disk: &D, cluster_id: u64) -> Result<(), storage::Error> {
         self.ancestry.write(disk, cluster_id)?;
-        storage::FOUNDED.write(disk, self.origin_ms)?;
+        storage::FOUNDED.write(disk, self.founded_ms)?;
         storage::FAMILY.write(disk, self.family.unwrap_or_default())
     }
 }
 
 /// Where a founding time comes from, from the least to the most reliable source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum OriginSource {
+pub(super) enum LineageSource {
     OwnClock,
     EmptyMember,
     MemberWithData,
 }
 
-impl OriginSource {
+impl LineageSource {
     fn of(report: &Report) -> Self {
         if report.has_history() { Self::MemberWithData } else { Self::EmptyMember }
     }
@@ -66,36 +67,36 @@ impl Survey {
         let is_sole_voter = log.config.voters.len() == 1;
         let required = if self.peers.have_unsurveyed() {
             // Do not wait for a peer of release 0.1.0, because that release sends no reports.
-            OriginSource::OwnClock
+            LineageSource::OwnClock
         } else if is_joining || self.cluster_exists {
-            OriginSource::MemberWithData
+            LineageSource::MemberWithData
         } else if is_sole_voter || self.settings.forms_at_once {
             return false;
         } else {
-            OriginSource::EmptyMember
+            LineageSource::EmptyMember
         };
-        !log.has_history() && (self.origin_source < required || self.unstored_lineage().is_some())
+        !log.has_history() && (self.lineage_source < required || self.unstored_lineage().is_some())
     }
 
     /// Learns the founding time and the cluster family from a sender with the same history.
-    pub(super) fn learn_origin(&mut self, own: &Report, sender: &Report) {
+    pub(super) fn learn_founding_time_and_family(&mut self, own: &Report, sender: &Report) {
         // An empty member need not know the sender's directory. The sender may have been rebuilt
         // since they first met, and only the log would tell the empty member so.
         let have_met = sender.knows(own) && (own.knows(sender) || !own.has_history());
         if !have_met {
             return;
         }
-        let held = self.origin_source.max(OriginSource::of(own));
-        let offered = OriginSource::of(sender);
+        let held = self.lineage_source.max(LineageSource::of(own));
+        let offered = LineageSource::of(sender);
         let lineage = &mut self.settings.lineage;
         // The more reliable source wins, so that a new member's clock cannot change the founding
         // time of an existing cluster. Between equal sources, the earlier time wins.
-        lineage.origin_ms = match offered.cmp(&held) {
-            Ordering::Greater => sender.origin_ms,
-            Ordering::Equal => own.origin_ms.min(sender.origin_ms),
-            Ordering::Less => own.origin_ms,
+        lineage.founded_ms = match offered.cmp(&held) {
+            Ordering::Greater => sender.founded_ms,
+            Ordering::Equal => own.founded_ms.min(sender.founded_ms),
+            Ordering::Less => own.founded_ms,
         };
-        self.origin_source = held.max(offered);
+        self.lineage_source = held.max(offered);
         mutate!(FamilyNotLearned if !own.is_initial_member => return);
         lineage.family = own.family.or(sender.family);
     }

@@ -18,7 +18,7 @@
 //! | `clones` | of two processes with one directory, the one at the member's address wins |
 //! | `rivals` | a second serving cluster that may get the same clients is reported |
 //! | `bootstrap` | when empty members form a cluster |
-//! | `lineage` | a member stores its cluster's origin before it receives data |
+//! | `lineage` | a member stores its cluster's lineage before it receives data |
 //! | `participation` | when the member takes part, and votes |
 //! | `peers` | members that start together elect the member with the newest log |
 //! | `rejections` | when refusals by peers without survey support stop this member |
@@ -49,7 +49,7 @@ use crate::storage::{Fence, FenceReason, Newer, Reporter};
 use crate::testpoints::mutate;
 
 use clones::Clones;
-use lineage::OriginSource;
+use lineage::LineageSource;
 use peers::Peers;
 use rivals::Rivals;
 use schedule::Schedule;
@@ -89,7 +89,7 @@ pub struct Survey {
     /// Whether any member of this cluster has reported data.
     cluster_exists: bool,
     /// The most reliable source of the founding time that this process has used.
-    origin_source: OriginSource,
+    lineage_source: LineageSource,
     stored_lineage: Lineage,
     peers: Peers,
     clones: Clones,
@@ -143,7 +143,7 @@ impl Survey {
             pending: BTreeSet::new(),
             empty: BTreeSet::from([settings.id]),
             cluster_exists: false,
-            origin_source: OriginSource::OwnClock,
+            lineage_source: LineageSource::OwnClock,
             stored_lineage: settings.lineage.clone(),
             peers: Peers::default(),
             clones: Clones::default(),
@@ -319,7 +319,7 @@ impl Survey {
             reached: self.peers.ids(),
             directory: settings.directory.digest(),
             process: settings.process,
-            origin_ms: settings.lineage.origin_ms,
+            founded_ms: settings.lineage.founded_ms,
             superseded_by: self.superseded_by,
             is_rolled_back: self.is_rolled_back(),
             is_unused: local.is_unused(),

@@ -108,7 +108,7 @@ pub struct Report {
     pub process: u64,
     /// The founding time of the sender's history: the earliest start time of the members that
     /// formed the cluster, in milliseconds since 1970.
-    pub origin_ms: u64,
+    pub founded_ms: u64,
     /// The founding time of the history that has superseded the sender's, if any.
     pub superseded_by: Option<u64>,
     /// Whether the sender has found that it lacks entries which it acknowledged.
@@ -179,7 +179,7 @@ impl Report {
             reached: BTreeSet::new(),
             directory: DirectoryId::default(),
             process: 0,
-            origin_ms: 0,
+            founded_ms: 0,
             superseded_by: None,
             is_rolled_back: false,
             is_unused: true,
@@ -237,11 +237,12 @@ impl Report {
         self.ancestry.force_from(other.cluster_id).is_some()
     }
 
-    /// Whether the two histories have the same origin. This compares founding times, which survive
-    /// every force and rebuild. Cluster ids would not do, because unrelated clusters share them.
+    /// Whether the two histories have the same founding time, which survives every force and
+    /// rebuild. Cluster ids would not do, because unrelated clusters share them.
     pub(super) fn was_founded_with(&self, other: &Self) -> bool {
         // Release 0.1.0 recorded no founding time, so require a shared directory if it is zero.
-        self.origin_ms == other.origin_ms && (self.origin_ms != 0 || self.shares_a_directory(other))
+        self.founded_ms == other.founded_ms
+            && (self.founded_ms != 0 || self.shares_a_directory(other))
     }
 
     /// Whether the sender's cluster began without data: it was not restored, imported or forced.

@@ -23,8 +23,8 @@ const MEMORY_MS: u64 = SLOW_INTERVAL_MS + SETTLE_MS;
 pub(super) struct Rivals(BTreeMap<String, u64>);
 
 impl Rivals {
-    /// Records the sender as a rival if it serves another cluster that shares an origin or
-    /// addresses with this cluster. Returns true only if the clusters share an origin.
+    /// Records the sender as a rival if it serves another cluster that shares addresses, the family
+    /// or the founding time with this cluster. Returns false if they share only addresses.
     pub(super) fn on_report(&mut self, own: &Report, sender: &Report, now_ms: u64) -> bool {
         mutate!(RivalUnreported => return false);
         if !(same_cluster::are_apart(own, sender) && own.has_history() && sender.has_quorum()) {

@@ -10,14 +10,14 @@ fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("positive")
 }
 
-/// The report of a member with data in a cluster of three, founded at `origin_ms`. `directories`
+/// The report of a member with data in a cluster of three, founded at `founded_ms`. `directories`
 /// are the directory ids that it has recorded for members 1 to 3; 0 stands for none.
-fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
-    let (survey, local) = survey(member, origin_ms, directories);
+fn report(member: u64, founded_ms: u64, directories: [u64; 3]) -> Report {
+    let (survey, local) = survey(member, founded_ms, directories);
     survey.report(&local)
 }
 
-fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
+fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
     let address = |member| format!("node{member}:5001");
     let known = (1..).zip(directories).filter(|(_, directory)| *directory != 0);
     let met: BTreeMap<_, _> =
@@ -42,7 +42,7 @@ fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local)
         imported: None,
         directory: met[&id(member)],
         process: member,
-        lineage: Lineage { origin_ms, family: Some(7), ..Lineage::default() },
+        lineage: Lineage { founded_ms, family: Some(7), ..Lineage::default() },
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,
@@ -185,10 +185,10 @@ fn exactly_one_cluster_stops_when_two_members_each_force_a_new_cluster() {
 
 #[test]
 fn member_stops_when_a_peer_reports_the_same_founding_time_but_another_cluster_id() {
-    for (origin_ms, is_left) in [(100, true), (50, false)] {
+    for (founded_ms, is_left) in [(100, true), (50, false)] {
         let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
         local.log.peers = local.log.members.clone();
-        let rebuilt = Report { cluster_id: 8, ..report(1, origin_ms, [21, 0, 0]) };
+        let rebuilt = Report { cluster_id: 8, ..report(1, founded_ms, [21, 0, 0]) };
         let rebuilt = Report { is_initial_member: false, ..rebuilt };
         survey.on_report(&local, ReportSource::Asked("node1:5001"), &rebuilt);
         assert_eq!(survey.verdict().is_some(), is_left);
@@ -234,12 +234,12 @@ fn empty_member() -> (Survey, Local) {
 }
 
 /// The request of member 2, which has data, to member 1.
-fn call_with_data(origin_ms: u64) -> Report {
-    Report { targets: [id(1)].into(), ..report(2, origin_ms, [11, 12, 13]) }
+fn call_with_data(founded_ms: u64) -> Report {
+    Report { targets: [id(1)].into(), ..report(2, founded_ms, [11, 12, 13]) }
 }
 
-fn call_without_data(origin_ms: u64) -> Report {
-    Report { last: EntryId::default(), ..call_with_data(origin_ms) }
+fn call_without_data(founded_ms: u64) -> Report {
+    Report { last: EntryId::default(), ..call_with_data(founded_ms) }
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn founding_time_of_a_member_with_data_wins_over_that_of_an_empty_member() {
         for call in &calls {
             survey.on_report(&local, ReportSource::Called, call);
         }
-        assert_eq!(survey.report(&local).origin_ms, expected_ms, "{calls:?}");
+        assert_eq!(survey.report(&local).founded_ms, expected_ms, "{calls:?}");
     }
 }
 

@@ -58,7 +58,7 @@ pub struct Settings {
     pub directory: DirectoryId,
     /// A random id for this process.
     pub process: u64,
-    /// The origin of this member's history, as stored by earlier runs.
+    /// The lineage of this member's history, as stored by earlier runs.
     pub lineage: Lineage,
     /// The initial members with which this member can form a cluster. Empty if it cannot form one.
     pub initial: BTreeSet<NodeId>,
@@ -140,8 +140,8 @@ pub enum Verdict {
 pub enum Finding {
     /// The sender belongs to another cluster.
     Stranger,
-    /// The sender belongs to a second cluster that shares its origin with this one, and also serves
-    /// clients.
+    /// The sender belongs to a second cluster that has this cluster's family or founding time, and
+    /// also serves clients.
     Rival,
     /// The sender runs on a copy of this member's directory.
     Clone,

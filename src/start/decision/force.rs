@@ -137,7 +137,7 @@ impl Rules<'_> {
         let leaders = self.reports(&question).into_iter().filter(|report| {
             report.leads
                 && report.cluster_id == log.cluster_id
-                && report.origin_ms == log.lineage.origin_ms
+                && report.founded_ms == log.lineage.founded_ms
         });
         let mut quorums = leaders.filter_map(|leader| {
             quorum_error(&leader.voters, |id| *id == leader.id || leader.reached.contains(id))
@@ -181,11 +181,11 @@ fn state_checksum(log: &Log) -> u32 {
 /// An empty member does not count. It has no data to continue with, so it must not block the
 /// recovery from the loss of the forced member.
 fn is_successor(report: &Report, log: &Log) -> bool {
-    let Lineage { origin_ms, ancestry, .. } = &log.lineage;
+    let Lineage { founded_ms, ancestry, .. } = &log.lineage;
     let is_forced = report.ancestry.force_from(log.cluster_id).is_some()
-        || (*origin_ms != 0 && report.cluster_id != log.cluster_id && !report.began_empty());
+        || (*founded_ms != 0 && report.cluster_id != log.cluster_id && !report.began_empty());
     is_forced
-        && report.origin_ms == *origin_ms
+        && report.founded_ms == *founded_ms
         && report.has_history()
         && ancestry.force_from(report.cluster_id).is_none()
 }

@@ -114,8 +114,8 @@ impl<P: Platform> Start<'_, P> {
         let directories = PeerDirectories::open(disk, DirectoryId::new(0, platform.random()))?;
         replayed.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
         if !storage::has_data(disk) {
-            lineage.origin_ms = platform.unix_time().as_millis() as u64;
-            storage::FOUNDED.write(disk, lineage.origin_ms)?;
+            lineage.founded_ms = platform.unix_time().as_millis() as u64;
+            storage::FOUNDED.write(disk, lineage.founded_ms)?;
         }
         let imported = identity.imported.as_ref().map(|outcome| outcome.last);
         let survey = Settings {

@@ -15,8 +15,8 @@ pub struct NumberFile {
     if_damaged: u64,
 }
 
-/// The time at which the cluster history stored in this directory began, in milliseconds since
-/// 1970. A missing or damaged file reads as zero, which counts as the earliest time.
+/// The founding time of the history in this directory, in milliseconds since 1970. A missing or
+/// damaged file reads as zero, which counts as the earliest time.
 pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
 /// The cluster family: the cluster id that the initial settings produce, ignoring any restore from

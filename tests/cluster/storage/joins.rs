@@ -86,8 +86,8 @@ async fn emptied_member_answers_probes_while_it_waits_for_a_quorum() {
 /// Waits until all members have the same `origin` file, which shows that they share a history. The
 /// file holds the time at which the history began. A new directory starts with its own time, and
 /// later adopts the earliest time that a peer reports.
-async fn origins_agree(cluster: &mut Cluster) {
-    eventually("one origin", async || {
+async fn founding_times_agree(cluster: &mut Cluster) {
+    eventually("one founding time", async || {
         let origins = [1, 2, 3].map(|id| fs::read(cluster.member(id).data_dir.join("origin")).ok());
         let agree = origins.iter().all(|origin| origin.is_some() && *origin == origins[0]);
         if agree { Ok(()) } else { Err(format!("{origins:?}")) }
@@ -99,7 +99,7 @@ async fn origins_agree(cluster: &mut Cluster) {
 async fn member_with_an_old_disk_refuses_to_serve_after_all_disks_were_replaced() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("early", "v").await;
-    origins_agree(&mut cluster).await;
+    founding_times_agree(&mut cluster).await;
     for id in cluster.ids() {
         cluster.caught_up(id, cluster.others(id)[0]).await;
         cluster.kill(id);
@@ -107,7 +107,7 @@ async fn member_with_an_old_disk_refuses_to_serve_after_all_disks_were_replaced(
         cluster.restart(id);
         cluster.member(id).logged("begins again with an empty directory").await;
         cluster.settled().await;
-        origins_agree(&mut cluster).await;
+        founding_times_agree(&mut cluster).await;
     }
     cluster.kill(1);
     empty(&mut cluster, 1);

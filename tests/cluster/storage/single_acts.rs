@@ -72,7 +72,7 @@ async fn joining_member_receives_no_data_until_its_disk_accepts_the_lineage() {
     let obstacle = volume.path().join("family.tmp");
     fs::create_dir(&obstacle).expect("create a directory");
     cluster.join(4, &[1], &[("RAFT_DATA_DIR", volume.path().to_str().expect("UTF-8"))]);
-    cluster.member(4).logged("cannot store the cluster's origin").await;
+    cluster.member(4).logged("cannot store the cluster's lineage").await;
     write(&cluster, 1, "meanwhile").await;
     doctor_says(cluster.member(4), 1, "family.tmp").await;
     assert!(!cluster.client(4).serves("ready").await);

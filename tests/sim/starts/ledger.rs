@@ -10,8 +10,8 @@
 //!
 //! [`splits`](super::splits) has the invariants 5 to 7.
 //!
-//! A *lineage* is the set of histories that begin with the same write. That first write identifies
-//! the lineage.
+//! Related histories begin with the same write, so the ledger tells clusters apart by their first
+//! write.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub struct Ledger {
     pub may_repeat_revisions: bool,
     /// Maps each revision that set a new maximum to the tick at which it was acknowledged.
     pub(super) highest_revisions: BTreeMap<i64, u64>,
-    lineages: Writes,
+    first_writes: Writes,
     revisions: BTreeMap<(Write, i64), Write>,
 }
 
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    fn lineage(&self, at: usize) -> Option<Write> {
+    fn first_write(&self, at: usize) -> Option<Write> {
         let host = &self.hosts[at];
         let of_etcd = || host.volume.etcd()?.writes.first().copied();
         host.process.as_ref().map_or_else(of_etcd, |process| process.commands.first().copied())
@@ -110,10 +110,10 @@ impl World {
 
     /// Records that host `at` has seen the data on host `other`, identified by its first write.
     pub(super) fn hear(&mut self, at: usize, other: usize) {
-        if let Some(lineage) =
-            self.lineage(other).filter(|_| self.hosts[at].color == self.hosts[other].color)
+        if let Some(first_write) =
+            self.first_write(other).filter(|_| self.hosts[at].color == self.hosts[other].color)
         {
-            self.hosts[at].heard.entry(lineage).or_insert(self.now);
+            self.hosts[at].heard.entry(first_write).or_insert(self.now);
         }
     }
 
@@ -123,17 +123,17 @@ impl World {
         &mut self,
         at: usize,
         members: &[usize],
-        lineage: Option<Write>,
+        first_write: Option<Write>,
         (write, revision): (Write, i64),
     ) {
         self.acknowledged[self.hosts[at].color as usize].push(write);
-        let Some(lineage) = lineage.filter(|_| self.ledger.is_enabled) else { return };
-        if self.ledger.lineages.insert(lineage) && self.ledger.lineages.len() > 1 {
+        let Some(first_write) = first_write.filter(|_| self.ledger.is_enabled) else { return };
+        if self.ledger.first_writes.insert(first_write) && self.ledger.first_writes.len() > 1 {
             self.trace(|| format!("{at} acknowledges the first write of an empty cluster"));
             self.ledger.may_diverge = true;
             let has_heard = |member: &&usize| {
                 let mut heard = self.hosts[**member].heard.iter();
-                heard.any(|(other, since)| *other != lineage && since + GRACE_TICKS < self.now)
+                heard.any(|(other, since)| *other != first_write && since + GRACE_TICKS < self.now)
             };
             if let Some(member) = members.iter().find(has_heard) {
                 self.ledger.violate(format!(
@@ -149,7 +149,7 @@ impl World {
         }
         if !self.hosts[at].is_copy
             && !self.ledger.may_repeat_revisions
-            && let Some(other) = self.ledger.revisions.insert((lineage, revision), write)
+            && let Some(other) = self.ledger.revisions.insert((first_write, revision), write)
         {
             self.ledger
                 .violate(format!("4: writes {other} and {write} both have revision {revision}"));

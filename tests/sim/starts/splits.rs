@@ -57,7 +57,7 @@ struct Forced {
     by: NodeId,
     /// The time at which the original cluster was first formed. It distinguishes clusters that were
     /// formed separately but have the same id.
-    origin_ms: u64,
+    founded_ms: u64,
 }
 
 /// The period during which two hosts of diverged clusters were in contact, yet both kept serving.
@@ -120,7 +120,7 @@ impl World {
         let cluster_id = process.settings.cluster_id;
         let revision = process.machine.store().revision();
         let by = process.settings.id;
-        let origin_ms = process.settings.lineage.origin_ms;
+        let founded_ms = process.settings.lineage.founded_ms;
         let is_restored = process.settings.names_backup && process.role.plain != Some(cluster_id);
         let left = storage::new_cluster(&host.volume.disk())
             .expect(SOUND)
@@ -134,7 +134,7 @@ impl World {
                 .violate(format!("7: host {at} opens an empty cluster despite RAFT_RESTORE"));
         }
         if let Entry::Vacant(new) = self.splits.clusters.entry(cluster_id) {
-            let forced = left.map(|from| Forced { from, by, origin_ms });
+            let forced = left.map(|from| Forced { from, by, founded_ms });
             new.insert(Cluster { forced, ..Cluster::default() });
             if let Some(forced) = forced {
                 self.check_force(at, forced);
@@ -152,7 +152,7 @@ impl World {
         self.trace(|| format!("{at} has forced a cluster"));
         let is_successor = |(other, process): &(usize, &Process)| {
             let is_same = |earlier: Forced| {
-                (earlier.from, earlier.origin_ms) == (forced.from, forced.origin_ms)
+                (earlier.from, earlier.founded_ms) == (forced.from, forced.founded_ms)
             };
             self.splits.forces(process.settings.cluster_id).any(is_same)
                 && process.serves()
@@ -209,7 +209,8 @@ impl World {
         let [caller, target] = [at, to].map(|host| self.process(host));
         let do_both_report = [caller, target].iter().all(|side| !side.survey.rivals().is_empty());
         let forces = |side: &Process| self.splits.forces(side.settings.cluster_id);
-        let is_one_history = caller.settings.lineage.origin_ms == target.settings.lineage.origin_ms;
+        let is_one_history =
+            caller.settings.lineage.founded_ms == target.settings.lineage.founded_ms;
         for [new, old] in
             [[caller, target], [target, caller]].into_iter().filter(|_| is_one_history)
         {

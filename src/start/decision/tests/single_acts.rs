@@ -18,7 +18,7 @@ fn member() -> Report {
     Report {
         cluster_id: 9,
         family: Some(family()),
-        origin_ms: 100,
+        founded_ms: 100,
         last: EntryId { term: Term(2), index: Index(30) },
         is_unused: false,
         members: [(id(1), "a:1".into()), (id(2), "b:1".into())].into(),
@@ -56,7 +56,7 @@ fn forcing_a_new_cluster_is_refused_when_the_old_one_has_a_quorum_or_was_forced(
         // The caller is in a forced cluster, but runs release 0.4.0, which does not report the
         // cluster's predecessors.
         (Ancestry::default(), member(), already_forced),
-        (Ancestry::default(), Report { origin_ms: 200, ..successor }, forces()),
+        (Ancestry::default(), Report { founded_ms: 200, ..successor }, forces()),
         (Ancestry::default(), Report { cluster_id: family(), ..member() }, forces()),
         (left(9), member(), forces()),
         (
@@ -66,7 +66,7 @@ fn forcing_a_new_cluster_is_refused_when_the_old_one_has_a_quorum_or_was_forced(
         ),
         (Ancestry::default(), leader, forces()),
     ] {
-        let lineage = Lineage { origin_ms: 100, family: None, ancestry: own };
+        let lineage = Lineage { founded_ms: 100, family: None, ancestry: own };
         let log = Some(Log {
             members: Configuration::of_voters([1, 2, 3].map(id)),
             lineage,

@@ -31,9 +31,9 @@ impl Status {
     }
 
     /// The process and its ancestors.
-    pub fn lineage(&self) -> impl Iterator<Item = Self> + use<> {
-        let lineage = std::iter::successors(Some(self.clone()), |child| Self::read(child.parent));
-        lineage.take(GENERATIONS_MAX)
+    pub fn with_ancestors(&self) -> impl Iterator<Item = Self> + use<> {
+        let chain = std::iter::successors(Some(self.clone()), |child| Self::read(child.parent));
+        chain.take(GENERATIONS_MAX)
     }
 
     /// The value that the variable had when the process started.
@@ -49,7 +49,7 @@ impl Status {
     /// Whether this process or an ancestor has the process group or the environment token of
     /// `launch`. Ancestors are checked because a program may clear or overwrite its environment.
     pub fn descends_from(&self, launch: &Launch) -> bool {
-        self.lineage().any(|process| {
+        self.with_ancestors().any(|process| {
             process.group == launch.group
                 || process.variable(TOKEN_VARIABLE).as_ref() == Some(&launch.token)
         })

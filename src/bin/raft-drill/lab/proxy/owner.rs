@@ -51,7 +51,7 @@ impl Candidates {
         if self.known.contains(&found.pid) {
             return Some(Owner::Application(found, None));
         }
-        let is_probe = found.lineage().any(|ancestor| self.probes.contains(&ancestor.group));
+        let is_probe = found.with_ancestors().any(|ancestor| self.probes.contains(&ancestor.group));
         if is_probe || found.pid.cast_unsigned() == std::process::id() {
             return Some(Owner::Nobody);
         }
@@ -63,7 +63,7 @@ impl Candidates {
                 .find(|(_, launch)| found.descends_from(launch))
                 .map(|entry| entry.0),
             Roster::Declared | Roster::Discovered => found
-                .lineage()
+                .with_ancestors()
                 .find_map(|ancestor| InstanceId::parse(&ancestor.variable(NUMBER_VARIABLE)?)),
         };
         Some(Owner::Application(found, instance))
