@@ -29,9 +29,9 @@ use super::clock::{Ticker, Watchdog};
 use super::engine::Engine;
 use super::event::{Effect, Event, PeerTable};
 use super::status::entry_times::EntryTimes;
+use super::status::leader_changes::LeaderChanges;
 use super::status::members::Members;
 use super::status::report::Reporter;
-use super::status::succession::Succession;
 use super::status::timeline::Timeline;
 use super::status::timeouts::TimeoutReport;
 use super::status::{MatchIndexes, Status};
@@ -143,7 +143,7 @@ pub struct Driver<S, D: Disk> {
     status: watch::Sender<Arc<Status>>,
     metrics: Arc<Metrics>,
     reporter: Reporter,
-    succession: Succession,
+    leader_changes: LeaderChanges,
     timeouts: TimeoutReport,
     entry_times: EntryTimes,
     large_writes: LargeWrites,
@@ -174,7 +174,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             status,
             metrics,
             reporter: Reporter::new(tick, Instant::now(), timeline),
-            succession: Succession::new(Members::new(Vec::new())),
+            leader_changes: LeaderChanges::new(Members::new(Vec::new())),
             timeouts: TimeoutReport::new(tick),
             entry_times,
             large_writes,
@@ -187,7 +187,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
 
     /// Sets the member list from which log messages take the names of members.
     pub(crate) fn with_names(mut self, members: Members) -> Self {
-        self.succession = Succession::new(members);
+        self.leader_changes = LeaderChanges::new(members);
         self
     }
 
@@ -295,9 +295,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         match &event {
             Event::Applied { .. } => self.applier.job_done(),
             Event::Persisted { seq } => self.persister.done(*seq),
-            Event::Message(message) => self.succession.message(message),
-            Event::PeerLost(peer) => self.succession.connection(*peer, false),
-            Event::PeerReached { peer, .. } => self.succession.connection(*peer, true),
+            Event::Message(message) => self.leader_changes.message(message),
+            Event::PeerLost(peer) => self.leader_changes.connection(*peer, false),
+            Event::PeerReached { peer, .. } => self.leader_changes.connection(*peer, true),
             _ => {}
         }
         self.handle(event);
@@ -383,7 +383,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 reply.fail(why);
             }
             Effect::Notice(notice) => {
-                self.succession.notice(&notice);
+                self.leader_changes.notice(&notice);
                 self.reporter.notice(notice, Instant::now());
             }
             Effect::SoftState(soft_state) => self.report(soft_state),
@@ -428,9 +428,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             && let Some(gap) = self.reporter.committed(seen.term, leads, Instant::now())
         {
             self.metrics.write_gap_seconds.observe(gap.as_secs_f64());
-            self.succession.announce(seen.leader, seen.term, Some(gap));
+            self.leader_changes.announce(seen.leader, seen.term, Some(gap));
         } else if !(leads && self.reporter.awaits_commit()) {
-            self.succession.announce(seen.leader, seen.term, None);
+            self.leader_changes.announce(seen.leader, seen.term, None);
         }
         if ticked {
             let now = Instant::now();

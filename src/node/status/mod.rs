@@ -2,10 +2,10 @@
 
 pub(crate) mod conditions;
 pub mod entry_times;
+pub(crate) mod leader_changes;
 pub mod load;
 pub mod members;
 pub(crate) mod report;
-pub(crate) mod succession;
 pub mod timeline;
 pub(crate) mod timeouts;
 

@@ -23,7 +23,7 @@ enum Ending {
 
 /// Tracks the leader, and logs each change with its cause.
 #[derive(Debug)]
-pub(crate) struct Succession {
+pub(crate) struct LeaderChanges {
     members: Members,
     /// The leader and term that were last logged.
     announced: Option<(NodeId, Term)>,
@@ -35,7 +35,7 @@ pub(crate) struct Succession {
     limit: LogLimit<(NodeId, Term)>,
 }
 
-impl Succession {
+impl LeaderChanges {
     pub(crate) fn new(members: Members) -> Self {
         let limit = LogLimit::new(BURST, PERIOD);
         Self {
@@ -141,23 +141,23 @@ mod tests {
         NodeId::new(raw).expect("positive")
     }
 
-    fn under_first_leader() -> Succession {
+    fn under_first_leader() -> LeaderChanges {
         let members = Members::new(Vec::new());
         members.set(&Configuration::of_voters([1, 2, 3, 4].map(id)));
         for (raw, name) in [(1, "a"), (2, "b"), (3, "c\nERROR")] {
             members.introduce(id(raw), name.to_owned(), "host:2379".to_owned());
         }
-        let mut succession = Succession::new(members);
-        assert_eq!(succession.line(id(1), Term(1), None).unwrap(), "a is the leader (term 1)");
-        succession
+        let mut changes = LeaderChanges::new(members);
+        assert_eq!(changes.line(id(1), Term(1), None).unwrap(), "a is the leader (term 1)");
+        changes
     }
 
     #[test]
     fn leader_change_is_logged_with_the_first_observed_cause() {
-        let cause = |events: &dyn Fn(&mut Succession)| {
-            let mut succession = under_first_leader();
-            events(&mut succession);
-            succession.line(id(2), Term(3), None).unwrap().replace("b is the leader (term 3)", "")
+        let cause = |events: &dyn Fn(&mut LeaderChanges)| {
+            let mut changes = under_first_leader();
+            events(&mut changes);
+            changes.line(id(2), Term(3), None).unwrap().replace("b is the leader (term 3)", "")
         };
         let transfer =
             |term| Notice::CampaignStarted { term: Term(term), transfer: true, granted: vec![] };
@@ -189,28 +189,28 @@ mod tests {
     #[test]
     fn lost_quorum_is_logged_as_the_cause_only_for_the_leader_that_lost_it() {
         for (own_term, cause) in [(1, ": a lost its quorum"), (2, " in place of a")] {
-            let (mut succession, term) = (under_first_leader(), Term(own_term));
-            succession.notice(&Notice::Elected { term, granted: vec![], refused: vec![] });
-            succession.notice(&Notice::QuorumLost { silent: vec![], ticks: 1 });
-            assert!(succession.line(id(2), Term(3), None).unwrap().ends_with(cause), "{own_term}");
+            let (mut changes, term) = (under_first_leader(), Term(own_term));
+            changes.notice(&Notice::Elected { term, granted: vec![], refused: vec![] });
+            changes.notice(&Notice::QuorumLost { silent: vec![], ticks: 1 });
+            assert!(changes.line(id(2), Term(3), None).unwrap().ends_with(cause), "{own_term}");
         }
     }
 
     #[test]
     fn same_leader_is_logged_again_only_after_lost_contact_or_reelection() {
-        let mut succession = under_first_leader();
-        assert_eq!(succession.line(id(1), Term(1), None), None);
-        succession.announce(None, Term(1), None);
-        assert!(succession.line(id(1), Term(1), None).unwrap().ends_with("contact is restored"));
-        let line = succession.line(id(1), Term(2), Some(Duration::from_millis(9))).unwrap();
+        let mut changes = under_first_leader();
+        assert_eq!(changes.line(id(1), Term(1), None), None);
+        changes.announce(None, Term(1), None);
+        assert!(changes.line(id(1), Term(1), None).unwrap().ends_with("contact is restored"));
+        let line = changes.line(id(1), Term(2), Some(Duration::from_millis(9))).unwrap();
         assert_eq!(line, "a is the leader (term 2): elected again; writes resumed after 9 ms");
     }
 
     #[test]
     fn leader_change_is_logged_on_one_line_whatever_the_member_names() {
-        let mut succession = under_first_leader();
-        succession.line(id(3), Term(2), None);
-        let line = succession.line(id(4), Term(3), None).unwrap();
+        let mut changes = under_first_leader();
+        changes.line(id(3), Term(2), None);
+        let line = changes.line(id(4), Term(3), None).unwrap();
         assert_eq!(line, r"member 4 is the leader (term 3) in place of c\nERROR");
     }
 }
