@@ -197,6 +197,19 @@ fn request_parser_accepts_json_variants_and_rejects_invalid_input() {
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
 }
 
+/// The JSON parser allows 127 nested objects and arrays, and each level of a transaction uses three.
+#[test]
+fn json_txn_may_have_the_42_levels_that_the_manual_states() {
+    let parse = |levels: usize| {
+        let innermost = r#"{"success":[{"request_put":{"key":"aw=="}}]}"#.to_owned();
+        let nest = |inner, _| format!(r#"{{"success":[{{"request_txn":{inner}}}]}}"#);
+        parsed::<pb::TxnRequest>("etcdserverpb.TxnRequest", &(1..levels).fold(innermost, nest))
+    };
+    parse(42).expect("not too deep");
+    let refused = parse(43).expect_err("too deep");
+    assert!(refused.message().contains("recursion limit exceeded"), "{refused}");
+}
+
 #[test]
 fn gateway_accepts_line_breaks_in_base64_values() {
     let json = r#"{"success": [{"requestPut": {"key": "Zm\r\n9v\n", "value": "Ym\u000aE=\n"}}]}"#;
