@@ -1,5 +1,4 @@
-//! `put`, `get` and `leader`: a minimal client to try a cluster without `etcdctl`, which the image
-//! does not contain.
+//! `put`, `get` and `leader`: a minimal client to try a cluster on a machine without `etcdctl`.
 
 use crate::shared::{output, runtime};
 use clap::Args;

@@ -14,13 +14,13 @@ use crate::transport::peers::Peers;
 
 /// A connection that lasted this long resets the backoff.
 const STABLE_CONNECTION: Duration = Duration::from_secs(1);
-/// On first contact, a peer dials this member back to verify its address. A warning is logged if
+/// On first contact, a peer dials this member back to verify its address. A line is logged if
 /// that has not succeeded within this time.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
 /// The grace period after this member starts or a connection breaks. Failed dials are not logged
 /// during this period.
 const BRIEF_ABSENCE: Duration = Duration::from_secs(3);
-/// How long a peer that stopped gracefully may stay unreachable before a warning is logged.
+/// How long a peer that stopped gracefully may stay unreachable before failed dials are logged.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
 /// Why an established session ended.
