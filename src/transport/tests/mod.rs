@@ -285,8 +285,11 @@ impl Member {
         loop {
             let sent = self.send(other.id.get(), body.clone());
             if let Some(heard) = other.next_within(Duration::from_millis(50)) {
-                assert_eq!(heard, Delivery::Message(sent));
-                while other.next_within(Duration::from_millis(100)).is_some() {}
+                assert_eq!(heard, Delivery::Message(sent.clone()));
+                // Copies may still be on their way. A marker on the same lane arrives after them.
+                let marker = Message { term: Term(10), ..sent };
+                self.transport.send(marker.clone());
+                while other.next() != Delivery::Message(marker.clone()) {}
                 return;
             }
             assert!(Instant::now() < deadline, "the message never arrived");
@@ -320,11 +323,15 @@ fn entries(first: u64, count: u64, bytes: usize) -> Body {
 
 /// Two members that are connected on both lanes.
 fn pair(stores: [Store; 2]) -> (Member, Member) {
+    pair_with(config, stores)
+}
+
+fn pair_with(config: impl Fn(u64) -> Config, stores: [Store; 2]) -> (Member, Member) {
     let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[node1.try_clone().unwrap(), node2.try_clone().unwrap()]);
     let [first_store, second_store] = stores;
-    let mut node1 = Member::start(1, node1, &peers, first_store);
-    let mut node2 = Member::start(2, node2, &peers, second_store);
+    let mut node1 = Member::start_with(config(1), node1, &peers, first_store);
+    let mut node2 = Member::start_with(config(2), node2, &peers, second_store);
     connect_lanes(&mut node1, &mut node2);
     (node1, node2)
 }
@@ -388,11 +395,11 @@ fn transport_delivers_log_entries_intact_and_in_order_even_in_large_frames() {
 
 #[test]
 fn transport_reports_a_peer_as_lost_exactly_once_each_time_it_is_killed() {
-    let (mut node1, node2) = pair([Store::default(), Store::default()]);
+    // No keep-alive times out during the test, so only the broken connection can show the loss.
+    let patient = |id| Config { keepalive_timeout: 100 * TIMEOUT, ..config(id) };
+    let (mut node1, node2) = pair_with(patient, [Store::default(), Store::default()]);
     let addr = node2.kill();
-    let killed = Instant::now();
     assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
-    assert!(killed.elapsed() < Duration::from_secs(1), "took {:?}", killed.elapsed());
     until("the loss is known", || !node1.transport.connected(node(2)));
     // Failed dials must not be reported as further losses.
     let before = node1.transport.counters().dials_failed;
