@@ -1,10 +1,8 @@
 //! Tests of addresses of members: wrong addresses, new members with an id that is in use, and how
 //! an operator corrects both.
 
-use std::time::Duration;
-
 use harness::steps::environment::CONFIGURATION;
-use harness::{Client, Cluster, Options, eventually, free_port};
+use harness::{Client, Cluster, Options, TIMEOUT, eventually, free_port};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::NodeInfo;
 use tonic::{Code, Status};
@@ -119,7 +117,7 @@ async fn join_with_the_id_of_a_healthy_member_is_refused_and_changes_no_address(
 
     // Start a separate machine that is configured with a used id by mistake.
     cluster.join(9, &[lead.id], &[("RAFT_NODE_ID", &taken.to_string())]);
-    let status = cluster.member(9).exit(Duration::from_secs(20)).await;
+    let status = cluster.member(9).exit(TIMEOUT).await;
     let log = cluster.member(9).log();
     assert_eq!(peer_urls(&client, taken).await, before, "the member's address must not change");
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
@@ -139,7 +137,7 @@ async fn joining_node_that_cannot_bind_its_port_does_not_become_a_member() {
     let occupied = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = occupied.local_addr().expect("an address").to_string();
     cluster.join(2, &[1], &[("RAFT_CLIENT_LISTEN", &address)]);
-    let status = cluster.member(2).exit(Duration::from_secs(20)).await;
+    let status = cluster.member(2).exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(PORT_UNAVAILABLE), "{}", cluster.member(2).log());
     cluster.voters(&[1], 1).await;
 }
@@ -150,7 +148,7 @@ async fn joining_node_with_invalid_file_paths_exits_before_it_becomes_a_member()
     let tokens = "jwt,sign-method=RS256,pub-key=/nowhere/key.pem";
     let wrong = [("RAFT_AUTH_TOKEN", tokens), ("RAFT_AUDIT_LOG", "/nowhere/audit.json")];
     cluster.join(2, &[1], &wrong);
-    let status = cluster.member(2).exit(Duration::from_secs(20)).await;
+    let status = cluster.member(2).exit(TIMEOUT).await;
     let log = cluster.member(2).log();
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("/nowhere/key.pem") && log.contains("/nowhere/audit.json"), "{log}");

@@ -1,8 +1,6 @@
 //! Tests that no acknowledged write is lost when members join and leave under client load.
 
-use std::time::Duration;
-
-use harness::{Cluster, Load, Options, eventually, http};
+use harness::{Cluster, Load, Options, TIMEOUT, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::NodeInfo;
 use tonic::Code;
@@ -227,7 +225,7 @@ async fn join_with_removed_id_is_refused() {
     cluster.member(3).unset("RAFT_PEERS");
     cluster.member(3).set("RAFT_JOIN", &asked);
     cluster.restart(3);
-    let status = cluster.member(3).exit(Duration::from_secs(20)).await;
+    let status = cluster.member(3).exit(TIMEOUT).await;
     let log = cluster.member(3).log();
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("a member of this id was removed"), "{log}");
@@ -255,7 +253,7 @@ async fn new_node_at_a_dead_members_address_is_advised_to_reuse_that_members_id(
 
     member.set("RAFT_JOIN", &peer);
     member.start();
-    assert_eq!(member.exit(Duration::from_secs(20)).await.code(), Some(CONFIGURATION));
+    assert_eq!(member.exit(TIMEOUT).await.code(), Some(CONFIGURATION));
     member.logged("unset RAFT_PEERS and RAFT_REPLACES, set RAFT_NODE_ID=3").await;
     member.set("RAFT_NODE_ID", "3");
     member.unset("RAFT_REPLACES");
@@ -268,7 +266,7 @@ async fn unsafe_bootstrap_setting_stops_a_joining_node_but_only_warns_an_existin
     const REMEDY: &str = "Set RAFT_BOOTSTRAP=never";
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[("RAFT_BOOTSTRAP_SHARED", "true"), ("RAFT_BOOTSTRAP", "all")]);
-    let status = cluster.member(2).exit(Duration::from_secs(20)).await;
+    let status = cluster.member(2).exit(TIMEOUT).await;
     let log = cluster.member(2).log();
     assert!(status.code() == Some(CONFIGURATION) && log.contains(REMEDY), "{log}");
 

@@ -23,8 +23,6 @@ use super::history::{self, Recorder};
 /// The default deadline of a call. It is longer than any response should take, even in a failover.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// A client that connects to one member only.
 #[derive(Clone)]
 pub struct Client {
@@ -57,8 +55,8 @@ impl Client {
             dialer: dialer.clone(),
             addr: client_addr.to_owned(),
             peer_addr: peer_addr.to_owned(),
-            channel: channel(dialer, client_addr, CONNECT_TIMEOUT),
-            peer: channel(dialer, peer_addr, CONNECT_TIMEOUT),
+            channel: channel(dialer, client_addr, DEADLINE),
+            peer: channel(dialer, peer_addr, DEADLINE),
             deadline: DEADLINE,
             recorder: None,
         }

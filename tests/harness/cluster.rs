@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::history::Recorder;
 use super::link::Net;
 use super::member::Site;
-use super::{Client, Member, eventually, stalls, within};
+use super::{Client, Member, TIMEOUT, eventually, stalls, within};
 
 /// How the processes are set up.
 #[derive(Clone, Debug)]
@@ -232,7 +232,7 @@ impl Cluster {
 
     /// Waits until a removed member has exited by itself, and asserts exit code 0.
     pub async fn ended_as_removed(&mut self, id: u64) {
-        let status = self.member(id).exit(Duration::from_secs(20)).await;
+        let status = self.member(id).exit(TIMEOUT).await;
         let log = self.member(id).log();
         assert_eq!(status.code(), Some(0), "member {id} was removed:\n{log}");
         assert!(log.contains("removed from the cluster"), "{log}");
@@ -294,7 +294,7 @@ impl Cluster {
     pub async fn stop(&mut self, id: u64) {
         let member = self.member(id);
         member.terminate();
-        let status = member.exit(Duration::from_secs(15)).await;
+        let status = member.exit(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "member {id} did not stop cleanly: {status}");
     }
 

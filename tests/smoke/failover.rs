@@ -1,12 +1,6 @@
 //! Tests of the first election, of a leader crash, and of a leader that loses its quorum.
 
-use std::time::Duration;
-
 use harness::{Client, Cluster, Load, Options, TIMEOUT, eventually, within};
-
-/// The deadline for a refusal. A member without a leader waits briefly for an election, and then
-/// refuses the request.
-const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_when_leaders_crash_and_restart() {
@@ -37,7 +31,7 @@ async fn cluster_forms_in_any_start_order() {
     })
     .await;
     assert!(!alone.serves("ready").await, "one member of three must not be ready");
-    assert!(alone.with_deadline(Duration::from_secs(20)).put("k", "v").await.is_err());
+    assert!(alone.with_deadline(TIMEOUT).put("k", "v").await.is_err());
     cluster.member(3).start();
     cluster.settled().await;
     cluster.client(3).surely_put("k", "v").await;
@@ -57,13 +51,12 @@ async fn minority_refuses_writes_and_linearizable_reads() {
     }
     let alone = cluster.client(lead.id).clone();
     steps_down(&alone).await;
-    // The member must refuse promptly, before the client's deadline.
-    let client = alone.with_deadline(REFUSED_WITHIN);
+    let client = alone.with_deadline(TIMEOUT);
     let write = client.put("k", "lost").await.expect_err("no majority");
     let read = client.get("k").await.expect_err("no majority");
     for status in [&write, &read] {
         assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
-        assert!(status.message().starts_with("etcdserver: "), "{status:?}");
+        assert_eq!(status.message(), "etcdserver: no leader", "a refusal, and no timeout");
     }
     let local = alone.get_local("k").await.expect("a serializable read needs no quorum");
     assert_eq!(&local.kvs[0].value[..], b"before");

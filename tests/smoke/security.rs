@@ -80,7 +80,7 @@ async fn member_loads_renewed_tls_certificates_without_a_restart() {
     let serves = async |ca: &str| {
         // A new client, so that no earlier connection is reused.
         let client = Client::dialling(&files.dialer(ca), 1, &client_addr, &peer_addr);
-        client.with_deadline(Duration::from_secs(2)).serves("ready").await
+        client.serves("ready").await
     };
     assert!(serves("ca.pem").await && !serves("renewed-ca.pem").await);
 

@@ -1,16 +1,12 @@
 //! Tests of snapshots as `etcdctl snapshot save` receives them, and clusters that are restored from
 //! them.
 
-use std::time::Duration;
-
-use harness::{Client, Cluster, Options, eventually};
+use harness::{Client, Cluster, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
 
 const BLOB_BYTES: usize = 32 << 10;
 const CONFIGURATION: i32 = 78;
-const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
-
 async fn messages(client: &Client) -> Vec<pb::SnapshotResponse> {
     let call = client.maintenance().snapshot(pb::SnapshotRequest {}).await;
     let mut stream = call.expect("a stream").into_inner();
@@ -122,7 +118,7 @@ async fn restore_from_an_unusable_snapshot_fails_at_startup_and_gives_the_reason
         let member = cluster.member(1);
         member.set("RAFT_RESTORE", &file.display().to_string());
         member.start();
-        let status = member.exit(EXIT_TIMEOUT).await;
+        let status = member.exit(TIMEOUT).await;
         assert_eq!(status.code(), Some(CONFIGURATION), "{status}");
         let log = member.log();
         assert!(log.contains(reason) && log.contains("unset the variable"), "{log}");

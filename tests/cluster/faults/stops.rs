@@ -1,9 +1,8 @@
 //! Tests of SIGTERM and SIGINT: requests in progress are completed, and the exit code is 0.
 
 use std::process::Command;
-use std::time::Duration;
 
-use harness::{Cluster, Load, Member, Options};
+use harness::{Cluster, Load, Member, Options, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_stop_together_and_come_back() {
@@ -14,7 +13,7 @@ async fn all_members_stop_together_and_come_back() {
         cluster.member(id).interrupt();
     }
     for id in cluster.ids() {
-        let status = cluster.member(id).exit(Duration::from_secs(15)).await;
+        let status = cluster.member(id).exit(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "member {id}: {status}");
     }
     for id in cluster.ids() {
@@ -48,7 +47,7 @@ async fn member_shutdown_does_not_wait_for_a_hanging_dns_lookup() {
         member.start();
         member.logged(said).await;
         member.terminate();
-        let status = member.exit(Duration::from_secs(15)).await;
+        let status = member.exit(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "{status}");
     }
 }

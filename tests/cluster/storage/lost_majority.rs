@@ -3,17 +3,14 @@
 //! empty.
 
 use std::fs;
-use std::time::Duration;
 
-use harness::{Cluster, Options, eventually};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 
 use crate::storage::lost_disks::wait_until_readmission_refused;
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
 const CONFIGURATION: i32 = 78;
 const DISK: i32 = 74;
-const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
-
 /// Starts member `id` with `RAFT_FORCE_NEW_CLUSTER=true`, and returns the confirmation value that
 /// it prints before it exits.
 pub async fn confirmation(cluster: &mut Cluster, id: u64) -> String {
@@ -21,7 +18,7 @@ pub async fn confirmation(cluster: &mut Cluster, id: u64) -> String {
     member.clear_log();
     member.set(VARIABLE, "true");
     member.start();
-    let status = member.exit(EXIT_TIMEOUT).await;
+    let status = member.exit(TIMEOUT).await;
     let log = member.log();
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     let (_, rest) = log.split_once("continues alone with RAFT_FORCE_NEW_CLUSTER=").expect(&log);
@@ -77,7 +74,7 @@ async fn cluster_forced_from_a_sole_survivor_keeps_its_writes_and_accepts_new_me
         cluster.restart(id);
     }
     for id in [2, 3] {
-        let status = cluster.member(id).exit(EXIT_TIMEOUT).await;
+        let status = cluster.member(id).exit(TIMEOUT).await;
         let log = cluster.member(id).log();
         assert_eq!(status.code(), Some(DISK), "{log}");
         assert!(log.contains("continues alone as a new cluster"), "the reason is missing: {log}");
@@ -149,7 +146,7 @@ async fn forced_new_cluster_is_refused_while_quorum_exists() {
     let confirmed = confirmation(&mut cluster, 1).await;
     cluster.member(1).set(VARIABLE, &confirmed);
     cluster.restart(1);
-    let status = cluster.member(1).exit(EXIT_TIMEOUT).await;
+    let status = cluster.member(1).exit(TIMEOUT).await;
     let log = cluster.member(1).log();
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("the majority is not lost"), "{log}");
@@ -173,7 +170,7 @@ async fn force_new_cluster_needs_a_new_confirmation_code_after_a_refusal() {
     let (short, _) = confirmed.split_once('-').expect("it ends with a state");
     cluster.member(1).set(VARIABLE, short);
     cluster.restart(1);
-    assert_eq!(cluster.member(1).exit(EXIT_TIMEOUT).await.code(), Some(CONFIGURATION));
+    assert_eq!(cluster.member(1).exit(TIMEOUT).await.code(), Some(CONFIGURATION));
     assert!(cluster.member(1).log().contains("the majority is not lost"));
     for id in [2, 3] {
         cluster.kill(id);
@@ -199,7 +196,7 @@ async fn member_without_data_refuses_to_force_a_new_cluster() {
         let member = cluster.member(1);
         member.set(VARIABLE, value);
         member.start();
-        let status = member.exit(EXIT_TIMEOUT).await;
+        let status = member.exit(TIMEOUT).await;
         let log = member.log();
         assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
         assert!(log.contains("there is no member's data in"), "{log}");

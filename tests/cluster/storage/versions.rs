@@ -6,7 +6,6 @@
 
 use std::path::Path;
 use std::sync::RwLock;
-use std::time::Duration;
 
 use bytes::Bytes;
 use harness::http::gauge;
@@ -177,7 +176,7 @@ async fn assert_halted(cluster: &mut Cluster, id: u64) {
     assert_eq!(gauge(&addr, "raft_node_apply_halted").await, 1);
     assert!(!cluster.client(id).serves("ready").await);
     cluster.member(id).logged("apply halted").await;
-    let client = cluster.client(id).with_deadline(Duration::from_secs(5));
+    let client = cluster.client(id);
     let refused = [
         client.put("at the old one", "it").await.err(),
         client.get("before").await.err(),

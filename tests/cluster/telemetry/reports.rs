@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use harness::steps::logs::{lines, logged};
-use harness::{Cluster, Options, eventually};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 
 /// Log fields that list member ids. They are strings, even if a single id looks like a number.
 const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused", "silent"];
@@ -93,7 +93,7 @@ async fn cluster_token_mismatch_is_logged_once_on_both_sides() {
     cluster.stop(1).await;
     cluster.member(1).set("RAFT_CLUSTER_TOKEN", "other");
     cluster.member(1).start();
-    let status = cluster.member(1).exit(Duration::from_secs(10)).await;
+    let status = cluster.member(1).exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(74));
     let found =
         lines(&mut cluster, 1, &["RAFT_CLUSTER_TOKEN", "RAFT_PEERS", "identity belongs to"]);
@@ -109,7 +109,7 @@ async fn a_removed_member_that_returns_is_logged_once() {
     cluster.ended_as_removed(gone).await;
     for _ in 0..5 {
         cluster.restart(gone);
-        cluster.member(gone).exit(Duration::from_secs(20)).await;
+        cluster.member(gone).exit(TIMEOUT).await;
     }
     for id in cluster.others(gone) {
         let refused = lines(&mut cluster, id, &["frame refused"]);
@@ -169,7 +169,7 @@ async fn slow_request_is_logged_with_stage_times() {
     for id in cluster.others(lead.id) {
         cluster.member(id).freeze();
     }
-    let client = cluster.client(lead.id).with_deadline(Duration::from_millis(500));
+    let client = cluster.client(lead.id).with_deadline(Duration::from_secs(1));
     client.put("k", vec![7; 1000]).await.expect_err("there is no majority");
     let line = logged(&mut cluster, lead.id, &["slow request", "etcdserverpb.KV/Put"]).await;
     let event: serde_json::Value = serde_json::from_str(&line).expect("JSON");
