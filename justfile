@@ -34,15 +34,9 @@ test *ARGS:
 test-compose *ARGS:
     cargo test-optimised --test image --test compose -- --include-ignored {{ARGS}}
 
-# The Helm chart and the manifests and kubeadm's migration, on a real kubelet (needs root)
+# The Helm chart and the manifests and kubeadm's migration, on a real kubelet (needs root and docker)
 test-chart *TESTS:
-    cargo build --release --bin raft-node
-    .ci/earlier-release target/earlier 9b9d9b0
-    .ci/earlier-release target/earlier 77bbb127
-    .ci/earlier-release target/earlier a9044437
-    PREVIOUS_NODE=target/earlier/a9044437/raft-node THIRD_NODE=target/earlier/77bbb127/raft-node \
-        SECOND_NODE=target/earlier/9b9d9b0/raft-node \
-        .ci/chart target/release/raft-node {{TESTS}}
+    .ci/stages/chart {{TESTS}}
 
 # Members on slow, lossy and one-way networks (needs network namespaces)
 test-network *ARGS:
@@ -121,9 +115,9 @@ pgo:
     cargo build --release --bin raft-drill
     deploy/pgo target/release/raft-drill
 
-# Compare the public Rust items with those of earlier versions (needs cargo-semver-checks)
+# Compare the public Rust items with those of earlier versions (builds cargo-semver-checks)
 public-api:
-    .ci/public-api
+    .ci/run public-api
 
 # Build the image twice, and compare the two
 reproducible:

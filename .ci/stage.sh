@@ -88,11 +88,15 @@ need_lab() {
     PATH=$scratch/bin:$PATH
 }
 
-# need_release VARIABLE COMMIT: exports the path of that commit's `raft-node`.
-need_release() {
-    cached "releases/$2" build_release "$2"
-    export "$1=$FOLDER/raft-node"
+# ---- earlier releases
+
+# commit_of NAME: the commit of a row in .ci/releases.
+commit_of() {
+    awk -v name="$1" '$1 == name { print $2; found = 1 } END { exit !found }' .ci/releases
 }
+
+mapfile -t RELEASE_NAMES < <(awk '/^[^#]/ { print $1 }' .ci/releases)
+PREVIOUS_RELEASE=$(commit_of "${RELEASE_NAMES[-1]}")
 
 need_commit() {
     git cat-file -e "$1^{commit}" 2>/dev/null || [[ -z ${CI:-} ]] || git fetch --quiet --unshallow
@@ -101,13 +105,14 @@ need_commit() {
 build_release() (
     need_commit "$1"
     use_target tests "$scratch/releases-target"
-    EARLIER_TARGET=$CARGO_TARGET_DIR .ci/earlier-release "$scratch/built-$1" "$1"
-    mkdir "$2"
-    find "$scratch/built-$1" -name raft-node -exec mv {} "$2" \;
+    .ci/earlier-release "$@"
 )
 
-PREVIOUS_RELEASE=a9044437
-need_previous_release() { need_release PREVIOUS_NODE "$PREVIOUS_RELEASE"; }
+# need_release COMMIT: the binary is $FOLDER/raft-node, which is $RELEASES/COMMIT/raft-node.
+need_release() {
+    cached "releases/$1" build_release "$1"
+    export RELEASES=$CI_CACHE/releases
+}
 
 # ---- tools
 

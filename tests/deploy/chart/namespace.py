@@ -17,7 +17,7 @@ Found = TypeVar("Found")
 
 CHART = "deploy/helm"
 TIMEOUT_S = 300
-# Longer than the DNS of .ci/chart caches.
+# Longer than the DNS of the stage `chart` caches.
 MIN_READY_S = 3
 # Longer than the preStop hook keeps a pod that the quorum does not need.
 HOLD_S = 12

@@ -1,4 +1,4 @@
-"""A Kubernetes cluster of one node, for .ci/kubelet: node.py up BINARY | load BINARY | down
+"""A Kubernetes cluster of one node, for .ci/kubelet: node.py up BINARY... | load BINARY | down
 
 kubeadm runs the control plane as static pods, with etcd as its store. kube-proxy and CoreDNS run
 beside the kubelet. isolation.py keeps all of them apart from the machine.
@@ -205,7 +205,7 @@ def on_node(*arguments: str) -> None:
     sys.exit(subprocess.call([STATE / "in", sys.executable, "-B", __file__, *arguments]))
 
 
-def up(binary: str) -> None:
+def up(*binaries: str) -> None:
     if STATE.exists():
         sys.exit(f"{STATE} exists: run `.ci/kubelet down` first")
     (STATE / "home").mkdir(parents=True)
@@ -240,8 +240,7 @@ def up(binary: str) -> None:
     script = f'{joining}exec {shlex.join(enter)} --wdns="$PWD" {shlex.join(env)} "$@"\n'
     (STATE / "in").write_text(f"#!/bin/sh -e\n{script}")
     (STATE / "in").chmod(0o755)
-    earlier = filter(None, map(os.environ.get, ("PREVIOUS_NODE", "THIRD_NODE", "SECOND_NODE")))
-    on_node("start", *map(os.path.abspath, (binary, *earlier)))
+    on_node("start", *map(os.path.abspath, binaries))
 
 
 def down() -> None:

@@ -40,10 +40,11 @@ README = f"{CHART}/README.md"
 PLAIN_IMAGE = "--set=image.tag=latest"
 BITNAMI_VALUES = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
-RELEASES = {"0.2.0": "9b9d9b0", "0.3.0": "77bbb127", "0.4.0": "a9044437"}
+RELEASE_ROWS = Path(".ci/releases").read_text().splitlines()
+RELEASES = dict(row.split() for row in RELEASE_ROWS if not row.startswith("#"))
 
 
-def previous_release(space: Namespace, version: str = "0.2.0") -> Path:
+def earlier_release(space: Namespace, version: str = "0.2.0") -> Path:
     """Its folder deploy."""
     archive = SCRATCH / f"{space.namespace}-previous.tar"
     run(f"git -c safe.directory=* archive --output={archive} {RELEASES[version]}:deploy")
@@ -51,8 +52,8 @@ def previous_release(space: Namespace, version: str = "0.2.0") -> Path:
     return archive.with_suffix("")
 
 
-def previous_chart(space: Namespace, version: str = "0.2.0") -> str:
-    return str(previous_release(space, version) / "helm")
+def earlier_chart(space: Namespace, version: str = "0.2.0") -> str:
+    return str(earlier_release(space, version) / "helm")
 
 
 def certificates(space: Namespace) -> Path:
@@ -233,7 +234,7 @@ def dependency_forms_a_cluster_with_a_password(space: Namespace) -> None:
 
 def chart_0_3_is_upgraded_and_downgraded(space: Namespace) -> None:
     space.login = "--user=root:kept"
-    space.helm("install", "--set=auth.rootPassword=kept", chart=previous_chart(space, "0.3.0"))
+    space.helm("install", "--set=auth.rootPassword=kept", chart=earlier_chart(space, "0.3.0"))
     space.begin(3)
     members = space.members()
     with under_load(space):
@@ -249,8 +250,16 @@ def chart_0_3_is_upgraded_and_downgraded(space: Namespace) -> None:
 
 
 def chart_0_4_is_upgraded_and_downgraded(space: Namespace) -> None:
+    upgrade_and_downgrade(space, "0.4.0")
+
+
+def previous_chart_is_upgraded_and_downgraded(space: Namespace) -> None:
+    upgrade_and_downgrade(space, list(RELEASES)[-1])
+
+
+def upgrade_and_downgrade(space: Namespace, version: str) -> None:
     space.login = "--user=root:kept"
-    space.helm("install", "--set=auth.rootPassword=kept", chart=previous_chart(space, "0.4.0"))
+    space.helm("install", "--set=auth.rootPassword=kept", chart=earlier_chart(space, version))
     space.begin(3)
     members = space.members()
     with under_load(space):
@@ -431,8 +440,8 @@ def upgrade_keeps_the_members(space: Namespace, *values: str) -> None:
     assert secrets == [(space.volume(pod) / "peer-secret").read_text() for pod in ordinals]
 
 
-def previous_release_is_upgraded_and_downgraded(space: Namespace) -> None:
-    chart, password = previous_chart(space), "--set=auth.rootPassword=kept"
+def chart_0_2_is_upgraded_and_downgraded(space: Namespace) -> None:
+    chart, password = earlier_chart(space), "--set=auth.rootPassword=kept"
     space.login = "--user=root:kept"
     space.helm("install", password, "--set=replicas=2", chart=chart)
     space.begin(2)
@@ -452,9 +461,9 @@ def previous_release_is_upgraded_and_downgraded(space: Namespace) -> None:
     assert space.members() == members
 
 
-def previous_release_on_bitnami_volumes_is_upgraded(space: Namespace) -> None:
+def chart_0_2_on_bitnami_volumes_is_upgraded(space: Namespace) -> None:
     space.run_bitnami(3)
-    space.helm("install", BITNAMI_VALUES, chart=previous_chart(space))
+    space.helm("install", BITNAMI_VALUES, chart=earlier_chart(space))
     space.has(3)
     upgrade_keeps_the_members(space)
 
@@ -520,7 +529,7 @@ def render(overlay: Path) -> str:
 
 def manifests_update_one_pod_at_a_time(space: Namespace) -> None:
     space.name = "raft-node"
-    overlay, previous = certificates(space), previous_release(space) / "kubernetes/tls"
+    overlay, previous = certificates(space), earlier_release(space) / "kubernetes/tls"
     shutil.copytree(overlay / "certificates", previous / "certificates")
     space.kubectl("apply -f -", render(previous))
     space.begin(3)
@@ -577,7 +586,7 @@ def kubeadms_etcd_is_migrated(space: Namespace) -> None:
 # The long ones come first.
 TESTS = [
     empty_volumes_never_outvote_data,
-    previous_release_is_upgraded_and_downgraded,
+    chart_0_2_is_upgraded_and_downgraded,
     bitnami_volumes_are_migrated,
     members_follow_helm_upgrade_and_helm_rollback,
     members_follow_rendered_manifests,
@@ -585,11 +594,12 @@ TESTS = [
     *migration.TESTS,
     chart_0_3_is_upgraded_and_downgraded,
     chart_0_4_is_upgraded_and_downgraded,
+    previous_chart_is_upgraded_and_downgraded,
     failed_upgrade_costs_no_voter,
     longest_names_resolve,
     readme_commands_check_and_rebuild_a_member,
     update_keeps_the_quorum,
-    previous_release_on_bitnami_volumes_is_upgraded,
+    chart_0_2_on_bitnami_volumes_is_upgraded,
     manifests_update_one_pod_at_a_time,
     lost_majority_is_forced_or_restored,
     commands_work_in_pods_with_tls,

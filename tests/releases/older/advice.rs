@@ -4,12 +4,14 @@ use harness::steps::browser::Browser;
 use harness::steps::console::advised;
 use harness::{Cluster, Options};
 
+use crate::scenarios::release;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver and the earlier release"]
 async fn console_and_doctor_name_the_member_that_runs_an_older_release() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::prepare(Options::default()).await;
-    cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();
+    cluster.member(3).program = release("0.1.0");
     for id in cluster.ids() {
         cluster.restart(id);
     }

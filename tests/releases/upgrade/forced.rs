@@ -1,4 +1,4 @@
-//! Tests the upgrade of a cluster that the previous release created with `RAFT_FORCE_NEW_CLUSTER`.
+//! Tests the upgrade of a cluster that an earlier release created with `RAFT_FORCE_NEW_CLUSTER`.
 
 use std::fs;
 use std::path::PathBuf;

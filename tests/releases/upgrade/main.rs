@@ -1,49 +1,54 @@
-//! Tests the upgrade from the previous release, 0.4.0, and the downgrade to it. `PREVIOUS_NODE`
-//! names the binary of that release.
+//! Tests the upgrade from the previous release, and the downgrade to it. The previous release is
+//! the last row of `.ci/releases`.
 
 mod forced;
 mod scenarios;
 
-use scenarios::release;
+use std::path::PathBuf;
+
+fn previous_release() -> PathBuf {
+    let (name, _) = scenarios::releases().last().expect("a release");
+    scenarios::release(name)
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn rolling_upgrade_and_downgrade_work_with_the_previous_release() {
-    scenarios::upgrade_and_downgrade_under_load(release("PREVIOUS_NODE")).await;
+    scenarios::upgrade_and_downgrade_under_load(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn this_and_the_previous_release_apply_each_others_log_commands() {
-    scenarios::commands_are_compatible(release("PREVIOUS_NODE")).await;
+    scenarios::commands_are_compatible(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn this_and_the_previous_release_install_each_others_snapshots() {
-    scenarios::snapshots_are_compatible(release("PREVIOUS_NODE")).await;
+    scenarios::snapshots_are_compatible(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn this_and_the_previous_release_read_each_others_log_segments() {
-    scenarios::log_segments_are_compatible(release("PREVIOUS_NODE")).await;
+    scenarios::log_segments_are_compatible(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn emptied_members_are_rebuilt_when_some_members_run_the_previous_release() {
-    scenarios::emptied_members_are_rebuilt(release("PREVIOUS_NODE")).await;
+    scenarios::emptied_members_are_rebuilt(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn members_of_this_and_the_previous_release_can_join_through_each_other() {
-    scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
+    scenarios::members_join_across_releases(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
 async fn upgraded_member_makes_a_former_peer_exit_after_force_new_cluster() {
-    forced::upgraded_member_stops_old_machine(release("PREVIOUS_NODE")).await;
+    forced::upgraded_member_stops_old_machine(previous_release()).await;
 }

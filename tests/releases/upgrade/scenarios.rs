@@ -52,10 +52,22 @@ const COMMANDS: [(&str, &str); 25] = [
     ("auth/enable", "{}"),
 ];
 
-/// The binary that `variable` names.
-pub fn release(variable: &str) -> PathBuf {
-    let missing = || panic!("{variable} names no binary; .ci/earlier-release builds one");
-    std::env::var_os(variable).unwrap_or_else(missing).into()
+/// The name and the commit of each earlier release, oldest first.
+pub fn releases() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let rows = include_str!("../../../.ci/releases").lines().filter(|row| !row.starts_with('#'));
+    rows.filter_map(|row| row.split_once(' ')).map(|(name, commit)| (name, commit.trim()))
+}
+
+/// The binary of the release `name`, which is `$RELEASES/COMMIT/raft-node`.
+pub fn release(name: &str) -> PathBuf {
+    let (_, commit) = releases().find(|row| row.0 == name).expect("a row of .ci/releases");
+    let folder = PathBuf::from(std::env::var_os("RELEASES").unwrap_or_default());
+    let binary = folder.join(commit).join("raft-node");
+    assert!(
+        binary.exists(),
+        "set RELEASES, and run .ci/earlier-release {commit} $RELEASES/{commit}"
+    );
+    binary
 }
 
 /// A cluster whose members all run the earlier release, and the path of the current binary. The
