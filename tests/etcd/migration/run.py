@@ -1,6 +1,6 @@
 """Runs compose files on etcd, changes their image under a writer, and compares what is there then.
 
-`.ci/migration` builds the two images and calls this.
+The stage `migration` builds the two images and calls this.
 """
 
 import argparse
