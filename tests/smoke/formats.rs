@@ -86,6 +86,11 @@ async fn data_directory_written_by_commit_a9044437_opens_with_all_data() {
     has_lease_and_user(opened("a9044437").await).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directory_written_by_commit_36a3b026_opens_with_all_data() {
+    has_lease_and_user(opened("36a3b026").await).await;
+}
+
 async fn has_lease_and_user(mut cluster: Cluster) {
     let lease = cluster.client(1).get("leased").await.expect("a read").kvs[0].lease;
     assert_eq!(keep_alive(cluster.client(1), lease).await, Some(100_000));
