@@ -81,7 +81,7 @@ latency *ARGS:
     ETCD=$PWD/target/etcd/usr/bin/etcd cargo test-optimised --quiet --test latency -- \
         table --node target/release/raft-node --etcd {{ARGS}}
 
-# Run the benchmarks
+# Run the benchmark of the log
 bench *ARGS:
     cargo bench {{ARGS}}
 

@@ -58,3 +58,4 @@ small-sweeps: mutants
 # time out if they must share the cores with Kubernetes.
 histories: migration
 older-releases: histories
+benchmarks: older-releases

@@ -9,7 +9,6 @@
 
 #![allow(clippy::print_stdout, reason = "the counts are its result")]
 
-#[path = "../../../benches/common/consensus.rs"]
 mod consensus;
 mod requests;
 mod workloads;

@@ -1,5 +1,4 @@
-//! The consensus core of three members in one thread, with a disk and a network that take no time:
-//! for benchmarks.
+//! The consensus core of three members in one thread, with a disk and a network that take no time.
 
 use raft_node::raft::{
     Config, Configuration, DirectoryId, EntryId, HardState, Index, NodeId, RaftNode, Restored,
