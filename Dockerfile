@@ -50,15 +50,16 @@ COPY build.rs ./
 COPY docs docs
 COPY proto proto
 COPY src src
+RUN find build.rs proto src -exec touch {} + \
+ && cargo rustc --locked --profile "$PROFILE" --bin raft-drill --target "$(cat /target)" -- \
+        $([ "$PROFILE" = dist ] || echo -C opt-level=0 -C debug-assertions=off)
+
+# The library is compiled by now, so another commit of the same source rebuilds only `main.rs`.
 ARG REVISION=unknown
 ENV SOURCE_COMMIT=${REVISION}
-RUN find build.rs proto src -exec touch {} + \
- && cargo build --locked --profile "$PROFILE" --bin raft-node --target "$(cat /target)" \
- && cargo rustc --locked --profile "$PROFILE" --bin raft-drill --target "$(cat /target)" -- \
-        $([ "$PROFILE" = dist ] || echo -C opt-level=0 -C debug-assertions=off) \
+RUN cargo build --locked --profile "$PROFILE" --bin raft-node --target "$(cat /target)" \
  && mkdir /out /out/data \
- && cd "target/$(cat /target)/$PROFILE" \
- && cp raft-node raft-drill /out/
+ && cp "target/$(cat /target)"/*/raft-node "target/$(cat /target)"/*/raft-drill /out/
 
 # `--build-arg PGO=on` builds raft-node twice more, for profile-guided optimisation.
 ARG PGO=off

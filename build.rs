@@ -25,9 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo:rustc-cfg=testpoints");
     }
 
-    // Ignore a value that is not a hash, such as the Dockerfile's default `unknown`.
-    let commit = commit().filter(|hash| hash.bytes().all(|digit| digit.is_ascii_hexdigit()));
-    println!("cargo:rustc-env=BUILD_COMMIT={:.12}", commit.unwrap_or_default());
+    println!("cargo:rustc-env=BUILD_COMMIT={:.12}", commit().unwrap_or_default());
 
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     let all: Vec<&str> = PEER.iter().chain(CLIENT).chain(COLLECTOR).copied().collect();
@@ -49,13 +47,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     write_descriptors(CLIENT, &out.join("client_descriptors.bin"))
 }
 
-/// The source's commit: from `SOURCE_COMMIT`, else from the file that `cargo package` writes, else
-/// from git.
+/// The source's commit: from the file that `cargo package` writes, else from git. `src/main.rs`
+/// reads `SOURCE_COMMIT`, which overrides both.
 fn commit() -> Option<String> {
-    println!("cargo:rerun-if-env-changed=SOURCE_COMMIT");
-    if let Ok(named) = env::var("SOURCE_COMMIT") {
-        return Some(named);
-    }
     if let Ok(noted) = fs::read_to_string(".cargo_vcs_info.json") {
         return noted.split('"').skip_while(|word| *word != "sha1").nth(2).map(str::to_owned);
     }

@@ -83,8 +83,10 @@ pub mod cli;
 #[doc(hidden)]
 pub mod app;
 
+#[doc(hidden)]
+pub mod version;
+
 mod os;
-mod version;
 
 // These re-exports keep the module paths of release 0.1.0 working.
 #[doc(hidden)]

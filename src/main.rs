@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use raft_node::config::NodeConfig;
 use raft_node::etcd::launcher::{self, Launch};
 use raft_node::output::{exit, log};
-use raft_node::{app, cli};
+use raft_node::{app, cli, version};
 
 /// The binary uses mimalloc, which returns free pages to the system within seconds. glibc's
 /// allocator retains freed memory, so a member whose data shrank would stay at its peak size.
@@ -19,6 +19,7 @@ use raft_node::{app, cli};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    version::name_commit(option_env!("SOURCE_COMMIT").unwrap_or_default());
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
     let arguments: Vec<OsString> = arguments.collect();
