@@ -54,8 +54,15 @@ pub use stalls::despite_stalls;
 /// The timeout for conditions that should hold almost at once.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The polling interval for conditions.
+/// The shortest and the longest pause between two polls of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+/// The pause before the next poll, after a wait of `waited`. The pause grows with the wait, because
+/// a poll costs the test and a member CPU time. A measured wait is at most a tenth too long.
+fn poll_interval(waited: Duration) -> Duration {
+    (waited / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)
+}
 
 /// Polls `check` until it succeeds, and returns its value. The error of `check` describes what it
 /// saw instead, for the failure message.
@@ -87,6 +94,6 @@ pub async fn in_time<T>(
         if start.elapsed() >= limit {
             return Err(format!("waited {limit:?} for {what}; last seen: {seen}"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval(start.elapsed())).await;
     }
 }
