@@ -26,7 +26,8 @@ ENV RUSTFLAGS="-C target-feature=+crt-static --cfg getrandom_backend=\"linux_get
 ENV SOURCE_DATE_EPOCH=0
 
 # A profile of Cargo.toml. `--build-arg PROFILE=dist` is for images that are published: it compiles
-# several times as long. LTO and CODEGEN_UNITS change the profile `release`.
+# several times as long. `dev` compiles fastest, and makes a slow member. LTO and CODEGEN_UNITS
+# change the profile `release`.
 ARG PROFILE=release
 ARG LTO=off
 ARG CODEGEN_UNITS=8

@@ -78,6 +78,8 @@ services:
       args:
         # The commit that `raft-node --version` names.
         REVISION: ${NODE_REVISION:-unknown}
+        # A profile of Cargo.toml. CI chooses `dev`, which compiles fastest.
+        PROFILE: ${NODE_PROFILE:-release}
     deploy:
       # podman-compose reads `replicas` only beside the mode.
       mode: replicated
