@@ -1,17 +1,22 @@
 # The order of the stages, for `.ci/run`: a stage starts when its prerequisites have ended.
 #
-# Compilers run beside each other, or at low priority beside tests that mostly wait. The suite
-# `serial`, the lab's fixtures, the networks and the floods run alone.
+# Each stage builds what it needs, so a prerequisite before the bar only saves that work. A
+# prerequisite after the bar must not run at the same time, because the two stages share fixed ports
+# or need the cores.
 
 STAGES := $(notdir $(wildcard .ci/stages/*))
+LANDING := format tools quick build build-image clippy deployments deny scripts sweeps etcdctl \
+	cluster upgrade differential image serial fixtures
+
 .PHONY: landing release $(STAGES)
-landing: fixtures
+landing: $(LANDING)
 release: landing $(STAGES)
 
 # A failure of one of these ends the run. After any other failure the run goes on, to show them all.
 GATE := format quick tools
-LOW_PRIORITY := sweeps clippy deployments scripts mutants small-sweeps rustdoc fuzz public-api \
-	rust-clients instructions
+# These stages only compute, and take the CPU time that the other stages leave.
+LOW_PRIORITY := sweeps clippy deployments deny scripts mutants small-sweeps rustdoc fuzz \
+	public-api rust-clients instructions
 
 $(STAGES):
 	@$(if $(filter $@,$(LOW_PRIORITY)),nice -n 19) .ci/run --stage $@ \
@@ -19,43 +24,51 @@ $(STAGES):
 
 # ---- landing
 
-quick: format
-build build-image: quick tools
-cluster sweeps clippy: build build-image
-upgrade: cluster
-differential: upgrade
-etcdctl: differential
-image: etcdctl
-deployments: clippy
-deny: deployments
-scripts: deny
-serial: image sweeps scripts
-fixtures: serial
+# The optimised library compiles on one core, and most stages wait for it. So it starts at once.
+quick build: | format
+build-image: tools | quick
+etcdctl: build-image
+
+clippy: | quick
+deployments: tools | clippy
+deny: | deployments
+scripts: | deny
+sweeps: build
+
+cluster: build tools | etcdctl
+upgrade: | cluster
+differential: | upgrade
+image: | differential
+# These stages check durations. Only the sweeps run beside them, which use no disk.
+serial: | image scripts
+fixtures: | serial
 
 # ---- release
 
-network: fixtures
-floods: network
+# The networks and the floods run alone.
+network: | fixtures sweeps
+floods: | network
 
-# The stages that mostly wait run one after the other, because they share docker and some ports.
-game-day: floods
-failover: game-day
-engines: failover
-hosts: engines
-clients: hosts rust-clients
-chart: clients
-migration: chart
+# The stages that mostly wait run in two lanes. The first lane has the ports of the compose file.
+game-day: | floods
+failover: | game-day
+migration: | floods
+hosts: | migration
+# Swarm takes the subnet of the stage `hosts`.
+engines: | failover hosts
 
-# The stages that mostly compute run beside them, in two chains.
-rust-clients instructions: floods
-rustdoc: rust-clients
-fuzz: rustdoc
-public-api: fuzz
-mutants: instructions
-small-sweeps: mutants
+# The stages that mostly compute run beside them, in two lanes.
+rust-clients instructions: | floods
+rustdoc: | rust-clients
+fuzz: | rustdoc
+public-api: | fuzz
+mutants: | instructions
+small-sweeps: | mutants
 
-# These suites run last, beside low-priority stages only. Their members keep every core busy, and
-# time out if they must share the cores with Kubernetes.
-histories: migration
-older-releases: histories
-benchmarks: older-releases
+# These stages run one after the other, beside low-priority stages only. Their members keep every
+# core busy, and time out if they must share the cores.
+clients: rust-clients | engines
+chart: | clients
+histories: | chart
+older-releases: | histories
+benchmarks: | older-releases

@@ -24,8 +24,11 @@ trap finish EXIT
 
 # ---- cargo
 
-# The manifest has the profiles and the features.
-DEPENDENCIES=dependencies/$({ rustc -vV && cat Cargo.lock Cargo.toml; } | sha256sum | cut -c 1-16)
+digest() { sha256sum | cut -c 1-12; }
+
+# The manifest and cargo's settings have the profiles and the features.
+COMPILER=dependencies/$(rustc -vV | digest)
+DEPENDENCIES=$COMPILER-$(cat Cargo.lock Cargo.toml .cargo/* | digest)
 
 # copy_build FROM TO: between target folders, without the linked programs at their top.
 copy_build() {
@@ -33,30 +36,44 @@ copy_build() {
     cp -a "$1"/debug/{.fingerprint,build,deps} "$2/debug"
 }
 
+# newest_dependencies KIND: the folder that was built last by this compiler, for any manifest.
+newest_dependencies() {
+    local marker newest=
+    for marker in "$CI_CACHE/$COMPILER"-*/"$1/.complete"; do
+        [[ ! $marker -nt $newest ]] || newest=$marker
+    done
+    echo "${newest%/*}"
+}
+
+# build_dependencies test|check FOLDER: with empty stand-ins for our own packages, as in the
+# Dockerfile. cargo recompiles only what differs from the newest such folder. The checks begin with
+# the tests' build scripts and macros.
+build_dependencies() (
+    local earlier command=(test --no-run)
+    earlier=$(newest_dependencies "$1")
+    [[ -n $earlier ]] || earlier=$(newest_dependencies test)
+    [[ -z $earlier ]] || copy_build "$earlier" "$2"
+    mkdir -p "$scratch/$1"/{src,tests/harness}
+    cp --parents Cargo.toml Cargo.lock tests/harness/Cargo.toml "$scratch/$1"
+    cd "$scratch/$1"
+    touch src/lib.rs tests/harness/lib.rs
+    echo 'fn main() {}' >build.rs
+    [[ $1 == test ]] || command=(check --profile test)
+    quietly cargo "${command[@]}" --locked --lib --target-dir "$2"
+    # cargo judges our own packages by the times of their files, and could take a stand-in for new.
+    quietly cargo clean --locked --target-dir "$2" --package raft-node --package harness
+)
+
 # use_target NAME [FOLDER]: cargo locks its target folder, so stages that compile at the same time
-# have one each. A new one begins with the dependencies of an earlier run, or with those of `tests`.
+# have one each. A new one begins with the compiled dependencies. Those of unused manifests go after
+# a week.
 use_target() {
-    local name
+    local kind=test
+    [[ $1 != lints ]] || kind=check
     export CARGO_TARGET_DIR=${2:-$PWD/target/ci/$1}
     [[ ! -d $CARGO_TARGET_DIR ]] || return 0
-    for name in "$1" tests; do
-        if [[ -e $CI_CACHE/$DEPENDENCIES/$name/.complete ]]; then
-            copy_build "$CI_CACHE/$DEPENDENCIES/$name" "$CARGO_TARGET_DIR"
-            return
-        fi
-    done
-}
-
-# cargo judges our own packages by the times of their files, and could take the build of another
-# clone for up to date. So none of them is kept.
-copy_dependencies() {
-    copy_build "$CARGO_TARGET_DIR" "$1"
-    quietly cargo clean --locked --target-dir "$1" --package raft-node --package harness
-}
-
-# keep_dependencies: after a build, for the next run. Those of unused lock files go after a week.
-keep_dependencies() {
-    cached "$DEPENDENCIES/${CARGO_TARGET_DIR##*/}" copy_dependencies
+    cached "$DEPENDENCIES/$kind" build_dependencies "$kind"
+    copy_build "$FOLDER" "$CARGO_TARGET_DIR"
     touch "$CI_CACHE/$DEPENDENCIES"
     find "$CI_CACHE/dependencies" -mindepth 1 -maxdepth 1 -mtime +7 -exec rm -rf {} +
 }
@@ -74,14 +91,14 @@ run_suites() {
 
 # run_tests ARGUMENT...: `cargo test-optimised`, which must not select no test at all.
 run_tests() {
-    use_target tests
+    use_target optimised
     cargo test-optimised --locked --no-fail-fast "$@" 2>&1 | tee "$scratch/tests.log"
     ! grep -q '^test result: ok. 0 passed' "$scratch/tests.log" || die "a suite has run no test"
 }
 
 # Puts the optimised `raft-drill` and `raft-node` of the tests on the PATH.
 need_lab() {
-    use_target tests
+    use_target optimised
     cargo test-optimised --locked --no-run --quiet --test image
     mkdir "$scratch/bin"
     cp "$CARGO_TARGET_DIR"/debug/raft-{drill,node} "$scratch/bin"
@@ -104,7 +121,7 @@ need_commit() {
 
 build_release() (
     need_commit "$1"
-    use_target tests "$scratch/releases-target"
+    use_target release "$scratch/releases-target"
     .ci/earlier-release "$@"
 )
 
@@ -168,8 +185,8 @@ need_compose_v2() {
 compose() { find_compose && "${COMPOSE[@]}" --project-name raft-node-test "$@"; }
 compose_down() { compose down --volumes --remove-orphans --timeout 0 >/dev/null 2>&1; }
 
-# Builds the image `raft-node`; docker's own cache keeps the layer of the dependencies. The binary
-# that ships is then SHIPPED_NODE.
+# Builds the image `raft-node` in the profile NODE_PROFILE; docker's own cache keeps the layer of
+# the dependencies. The image's binary is then SHIPPED_NODE.
 need_image() {
     local container
     need_compose_v2
