@@ -34,7 +34,7 @@ test *ARGS:
 test-compose *ARGS:
     cargo test-optimised --test image --test compose -- --include-ignored {{ARGS}}
 
-# The Helm chart and the manifests and kubeadm's migration, on a real kubelet (needs root and docker)
+# The chart, the manifests and kubeadm's migration, on a real kubelet (needs root and docker)
 test-chart *TESTS:
     .ci/stages/chart {{TESTS}}
 

@@ -197,7 +197,7 @@ fn request_parser_accepts_json_variants_and_rejects_invalid_input() {
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
 }
 
-/// The JSON parser allows 127 nested objects and arrays, and each level of a transaction uses three.
+/// The JSON parser allows 127 nested objects and arrays, and a level of a transaction uses three.
 #[test]
 fn json_txn_may_have_the_42_levels_that_the_manual_states() {
     let parse = |levels: usize| {
