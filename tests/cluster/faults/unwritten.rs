@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::process::Stdio;
 
 use harness::http::get;
-use harness::{Cluster, Options, TIMEOUT, eventually};
+use harness::{Cluster, Options, TIMEOUT};
 
 /// A file on which every write fails with "no space left on device".
 fn full_disk() -> File {
@@ -71,13 +71,14 @@ async fn members_survive_logging_to_blocked_pipe() {
     }
     let mut cluster = kill_and_restart_leader(cluster, shared).await;
     for id in cluster.ids() {
-        eventually("the buffer of the log to be full", async || {
+        // The limit is a number of writes, because their rate depends on the machine.
+        let mut rounds = 0..1000;
+        while lost_lines(&mut cluster, id).await == 0 {
+            assert!(rounds.next().is_some(), "the log's buffer of member {id} never fills");
             for _ in 0..100 {
                 cluster.client(id).surely_put("more", "1").await;
             }
-            (lost_lines(&mut cluster, id).await > 0).then_some(()).ok_or("none lost".into())
-        })
-        .await;
+        }
     }
     for id in cluster.ids() {
         cluster.stop(id).await;
