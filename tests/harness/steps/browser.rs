@@ -11,6 +11,9 @@ use tokio::net::TcpStream;
 
 use crate::{eventually, free_port, http};
 
+/// Chromium without its user interface, which starts in a third of the CPU time.
+const BROWSER: &str = "/usr/bin/chromium-headless-shell";
+
 pub struct Browser {
     driver: Child,
     addr: String,
@@ -20,6 +23,7 @@ pub struct Browser {
 
 impl Browser {
     pub async fn start() -> Self {
+        assert!(fs::exists(BROWSER).is_ok_and(|exists| exists), "install the package of {BROWSER}");
         let port = free_port();
         let mut driver = Command::new("chromedriver");
         driver.arg(format!("--port={port}")).stdout(Stdio::null()).stderr(Stdio::null());
@@ -32,7 +36,8 @@ impl Browser {
         .await;
         let downloads = TempDir::new().expect("a temporary directory");
         let options = json!({
-            "args": ["--headless=new", "--no-sandbox", "--disable-gpu", "--window-size=1200,900"],
+            "binary": BROWSER,
+            "args": ["--no-sandbox", "--disable-gpu", "--window-size=1200,900"],
             "prefs": {"download.default_directory": downloads.path()},
         });
         let mut browser = Self { driver, addr, session: String::new(), downloads };
