@@ -24,7 +24,7 @@ $(STAGES):
 
 # ---- landing
 
-# The optimised library compiles on one core, and most stages wait for it. So it starts at once.
+# Most stages wait for the optimised library, so `build` starts at once.
 quick build: | format
 build-image: tools | quick
 etcdctl: build-image

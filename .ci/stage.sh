@@ -26,9 +26,9 @@ trap finish EXIT
 
 digest() { sha256sum | cut -c 1-12; }
 
-# The manifest and cargo's settings have the profiles and the features.
+# The manifest has the profiles and the features.
 COMPILER=dependencies/$(rustc -vV | digest)
-DEPENDENCIES=$COMPILER-$(cat Cargo.lock Cargo.toml .cargo/* | digest)
+DEPENDENCIES=$COMPILER-$(cat Cargo.lock Cargo.toml | digest)
 
 # copy_build FROM TO: between target folders, without the linked programs at their top.
 copy_build() {
