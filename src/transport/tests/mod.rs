@@ -285,11 +285,8 @@ impl Member {
         loop {
             let sent = self.send(other.id.get(), body.clone());
             if let Some(heard) = other.next_within(Duration::from_millis(50)) {
-                assert_eq!(heard, Delivery::Message(sent.clone()));
-                // Copies may still be on their way. A marker on the same lane arrives after them.
-                let marker = Message { term: Term(10), ..sent };
-                self.transport.send(marker.clone());
-                while other.next() != Delivery::Message(marker.clone()) {}
+                assert_eq!(heard, Delivery::Message(sent));
+                while other.next_within(Duration::from_millis(100)).is_some() {}
                 return;
             }
             assert!(Instant::now() < deadline, "the message never arrived");
