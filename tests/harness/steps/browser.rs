@@ -38,12 +38,14 @@ impl Browser {
         let options = json!({
             "binary": BROWSER,
             "args": ["--no-sandbox", "--disable-gpu", "--window-size=1200,900"],
-            "prefs": {"download.default_directory": downloads.path()},
         });
         let mut browser = Self { driver, addr, session: String::new(), downloads };
         let wanted = json!({"browserName": "chrome", "goog:chromeOptions": options});
         let made = browser.post("", &json!({"capabilities": {"alwaysMatch": wanted}})).await;
         browser.session = format!("/{}", made["sessionId"].as_str().expect("a session"));
+        let params = json!({"behavior": "allow", "downloadPath": browser.downloads.path()});
+        let allow = json!({"cmd": "Browser.setDownloadBehavior", "params": params});
+        browser.post("/goog/cdp/execute", &allow).await;
         browser
     }
 
