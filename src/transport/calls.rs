@@ -39,8 +39,9 @@ use crate::raft::types::{NodeId, Term};
 /// retry.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long peer connections stay open after this member has announced that it is stopping.
-const STOP_NOTICE: Duration = Duration::from_millis(10);
+/// How long peer connections stay open after this member has announced that it is stopping. A busy
+/// peer needs this time to read the announcement; a reset before that looks like a crash.
+const STOP_NOTICE: Duration = Duration::from_millis(100);
 
 /// A handle for replying to a peer's lease request. If it is dropped unused, the peer retries.
 #[derive(Debug)]
