@@ -54,14 +54,16 @@ pub async fn confined(containers: &Containers) {
         assert_eq!(options, "[no-new-privileges:true]");
         let version = r#"{{index .Config.Labels "org.opencontainers.image.version"}}"#;
         assert_eq!(containers.inspect(id, version), env!("CARGO_PKG_VERSION"));
-        let processes =
-            docker(&["top", &name(id), "-eo", "pid,uid,args"]).expect("the command runs");
-        let processes: Vec<&str> = processes.lines().skip(1).map(str::trim).collect();
-        let is_node = |line: &&str| {
+        let is_node = |line: &str| {
             let mut words = line.split_whitespace().skip(1);
             words.next() == Some("65532") && words.next() == Some("/raft-node")
         };
-        assert!(processes.iter().all(is_node), "member {id} runs {processes:?}");
+        // A health check that is starting or ending has another command line for a moment.
+        eventually(&format!("member {id} to run only raft-node, as its user"), async || {
+            let table = docker(&["top", &name(id), "-eo", "pid,uid,args"])?;
+            if table.lines().skip(1).all(is_node) { Ok(()) } else { Err(table) }
+        })
+        .await;
         assert!(
             docker(&["exec", &name(id), "/bin/sh", "-c", "true"]).is_err(),
             "the image has a shell"
