@@ -30,17 +30,18 @@ build-image: tools | quick
 etcdctl: build-image
 
 clippy: | quick
-deployments: tools | clippy
+deployments: tools | quick
 deny: | deployments
 scripts: | deny
-sweeps: build
+# The sweeps come last, to use the time in which the serial tests wait.
+sweeps: build | clippy
 
 cluster: build tools | etcdctl
 upgrade: | cluster
 differential: | upgrade
 image: | differential
 # These stages check durations. Only the sweeps run beside them, which use no disk.
-serial: | image scripts
+serial: | image clippy scripts
 fixtures: | serial
 
 # ---- release
