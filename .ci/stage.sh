@@ -113,6 +113,7 @@ commit_of() {
 }
 
 mapfile -t RELEASE_NAMES < <(awk '/^[^#]/ { print $1 }' .ci/releases)
+# shellcheck disable=SC2034 # The stages use it.
 PREVIOUS_RELEASE=$(commit_of "${RELEASE_NAMES[-1]}")
 
 need_commit() {
