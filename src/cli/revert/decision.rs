@@ -49,7 +49,9 @@ pub enum Refusal {
 impl Refusal {
     pub(super) fn at(self, directory: &Path) -> Error {
         let why = match self {
-            Self::EtcdIsRunning => "etcd is running on this directory",
+            Self::EtcdIsRunning => {
+                "etcd is running on this directory. Stop etcd, and repeat the command"
+            }
             Self::BackupOverEtcd => {
                 "the directory holds etcd data, which may be newer than the backup. To keep these \
                  data, start etcd, with the earlier revert's --wal-dir if it had one. To use the \

@@ -131,7 +131,7 @@ async fn revert_to_etcd_checks_its_preconditions_before_changing_files() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     let of_etcd = format!("--revert={}", save(host, "etcd.db"));
-    assert!(host.run("--revert").1.contains("etcd is running"));
+    assert!(host.run("--revert").1.contains("Stop etcd, and repeat the command"));
     host.stop(Signal::TERM).await;
     let before = files(&host.data_dir);
     assert_nothing_to_revert(host, "never imported");
