@@ -54,7 +54,9 @@ floods: | network
 game-day: | floods
 failover: | game-day
 migration: | floods
-hosts: | migration
+# A game day asks docker for the sizes of volumes. That takes minutes while docker builds the image
+# of the hosts.
+hosts: | migration game-day
 # Swarm takes the subnet of the stage `hosts`.
 engines: | failover hosts
 
