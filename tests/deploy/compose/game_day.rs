@@ -28,6 +28,9 @@ const STEPS: [&str; 11] = [
 /// A generous timeout for the run, in seconds.
 const LIMIT_S: &str = "420";
 
+/// The exit code of `timeout` for a command that it has ended.
+const TIMED_OUT: i32 = 124;
+
 /// The longest allowed time without a write. Each step needs less than a second; the rest is margin
 /// for a busy machine.
 const GAP_MAX_MS: &str = "3000";
@@ -62,6 +65,7 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
         .expect("the command starts");
     let progress = String::from_utf8_lossy(&day.stderr);
     println!("{progress}");
+    assert_ne!(day.status.code(), Some(TIMED_OUT), "the game day took over {LIMIT_S} s");
     let report: Value = serde_json::from_slice(&day.stdout).expect("a report");
 
     let steps = report["steps"].as_array().expect("a list");
