@@ -8,7 +8,17 @@
 //! for each rule. [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
 //! covers the lifecycle of a `StatefulSet`. The simulated [`operator`] mixes all of these at
 //! random, with [`etcd`] on the same volumes, and then follows the remedies in the members' error
-//! messages.
+//! messages. It follows the numbered steps for a lost majority, volume snapshots, a restore, a
+//! replacement and new addresses, and also skips, repeats and abandons steps.
+//!
+//! - **Production code:** the parser of the variables; the start's decisions, driver, remedies and
+//!   files; backups; the survey's rules, the engine, Raft, the log, snapshots and the store.
+//! - **Models:** the file system, the clock, the network, and the loops of `app` that call the
+//!   start, the survey and the engine; the answers to a start's questions, and the rules by which a
+//!   cluster admits a node; etcd, its file formats, the translation of its flags, and the files
+//!   that `--revert` writes.
+//! - **Absent:** TLS, logins, memory limits, the archive, a pod's secret and layout check, and the
+//!   cards of `doctor`.
 
 mod answers;
 pub mod declared_size;
