@@ -11,12 +11,14 @@
 //! was busy and could not read messages, so only the last tick counts towards the peers' timeouts.
 //! While nothing is in progress, the loop sleeps through ticks that have no effect.
 
+mod status;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::os::timer::DeadlineTimer;
 use crate::raft::{Index, Message, NodeId, Role, SoftState};
@@ -438,84 +440,6 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 self.reporter.leader_heard(ticks, now);
             }
             self.reporter.tick(seen.term, now);
-        }
-    }
-
-    /// Publishes the status if it has changed. Between ticks, only urgent changes such as a new
-    /// leader are published.
-    fn publish(&self, ticked: bool) {
-        let next = self.status_now();
-        let changed = {
-            let last = self.status.borrow();
-            if ticked { **last != next } else { next.is_urgent_since(&last) }
-        };
-        if !changed {
-            return;
-        }
-        match (self.status.borrow().disk_stalled, next.disk_stalled) {
-            (false, true) => {
-                warn!("the disk has stalled: a write takes longer than an election timeout");
-            }
-            (true, false) => info!("the disk has recovered from its stall"),
-            (false, false) | (true, true) => {}
-        }
-        let metrics = &self.metrics;
-        metrics.has_leader.set(i64::from(next.leader.is_some()));
-        metrics.is_leader.set(i64::from(next.role == Role::Leader));
-        metrics.term.set(next.term.0.cast_signed());
-        metrics.is_learner.set(i64::from(next.learner));
-        metrics.apply_halted.set(i64::from(next.halted_before.is_some()));
-        mirror(&metrics.committed_index, next.commit.0);
-        mirror(&metrics.applied_index, next.applied.0);
-        metrics.proposals_pending.set(i64::try_from(next.proposals_pending).unwrap_or(i64::MAX));
-        next.publish(&self.status);
-    }
-
-    fn status_now(&self) -> Status {
-        let raft = self.engine.raft();
-        let seen = self.engine.seen();
-        let disk_stalled = self.engine.disk_stalled();
-        let halted_before = self.engine.halted_before();
-        let shutting_down = self.engine.stopping();
-        let applied_at_start = self.engine.caught_up();
-        let lacks_data = self.engine.lacks_data();
-        let (node_id, config) = (self.identity.node_id, raft.membership());
-        // A node that joins has no configuration yet.
-        let learner = config.learners.contains(&node_id) || config.voters.is_empty();
-        let replica = config.is_replica(node_id);
-        Status {
-            node_id,
-            cluster_id: self.identity.cluster_id,
-            name: Arc::clone(&self.identity.name),
-            role: seen.role,
-            term: seen.term,
-            leader: seen.leader,
-            commit: raft.committed(),
-            applied: self.engine.applied(),
-            last_index: raft.last_index(),
-            log_bytes: self.engine.log_bytes(),
-            match_indexes: Arc::clone(&self.match_indexes),
-            proposals_pending: self.engine.proposals_pending(),
-            // A member whose log waits for disk space stays alive: a restart would not free any.
-            alive: !disk_stalled || self.disk_space.log_is_waiting(),
-            ready: seen.leader.is_some()
-                && applied_at_start
-                && !shutting_down
-                && !disk_stalled
-                && halted_before.is_none()
-                && !lacks_data
-                && (replica || !learner),
-            leader_confirmed: seen.role == Role::Leader
-                && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
-            applied_at_start,
-            lacks_data,
-            is_intact: self.engine.is_intact(),
-            disk_stalled,
-            halted_before,
-            shutting_down,
-            learner,
-            replica,
-            removed: self.status.borrow().removed,
         }
     }
 }

@@ -1,0 +1,107 @@
+//! The member's status for probes, and its report for peers.
+
+use std::sync::{Arc, MutexGuard};
+
+use tokio::sync::watch;
+
+use crate::node::status::conditions::Conditions;
+use crate::node::status::{MemberReport, Status};
+use crate::os::sync::MutexExt;
+
+use super::Handle;
+
+impl<S> Handle<S> {
+    /// The latest status.
+    pub fn status(&self) -> Arc<Status> {
+        let status = Arc::clone(&self.status.borrow());
+        if !status.alive || self.watchdog.is_fresh() {
+            let is_stale = status.replica && status.ready && self.is_stale();
+            return if is_stale {
+                Arc::new(Status { ready: false, ..(*status).clone() })
+            } else {
+                status
+            };
+        }
+        // The driver hangs, so the status that it last published is stale.
+        Arc::new(Status {
+            alive: false,
+            ready: false,
+            leader_confirmed: false,
+            ..(*status).clone()
+        })
+    }
+
+    /// Subscribes to status changes other than indexes and counts. Do not subscribe per client,
+    /// because the driver has to wake every subscriber. A hung driver publishes nothing, so also
+    /// poll [`status`](Self::status).
+    pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
+        self.status.clone()
+    }
+
+    /// Builds the status report that this member sends to its peers. It never waits for the store's
+    /// lock, because it runs on the consensus thread.
+    pub fn report(&self) -> MemberReport {
+        let (status, level) = (self.status(), self.space.level());
+        MemberReport {
+            version: crate::version::described(),
+            role: status.role.as_str().to_owned(),
+            term: status.term,
+            commit_index: status.commit,
+            applied_index: status.applied,
+            uptime: self.created.elapsed(),
+            log_bytes: status.log_bytes,
+            match_indexes: Arc::clone(&status.match_indexes),
+            revision: self.figures.revision(),
+            data_bytes: level.sizes.used,
+            quota_bytes: level.quota_bytes,
+            alive: status.alive,
+            ready: status.ready,
+            leader_confirmed: status.leader_confirmed,
+            shutting_down: status.shutting_down,
+            events: self.timeline.events(),
+            conditions: Conditions {
+                quota: Some(self.space.quota),
+                // Zero stands for a disk that was not measured.
+                disk_free_bytes: Some(self.space.disk.free_bytes()).filter(|free| *free > 0),
+                disk_full: level.is_disk_short,
+                disk_stalled: status.disk_stalled,
+                lacks_data: status.lacks_data,
+                is_intact: status.is_intact,
+                halted_before: status.halted_before.map(|index| index.0),
+                replica_lag: self.replica_lag(),
+                rank: self.leadership.rank(),
+                ..self.conditions().clone()
+            },
+        }
+    }
+
+    /// The health details that background tasks record for [`report`](Self::report).
+    pub(crate) fn conditions(&self) -> MutexGuard<'_, Conditions> {
+        self.conditions.locked()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::RwLock;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::kv;
+
+    #[test]
+    fn status_report_is_available_while_the_store_is_locked() {
+        const TIMEOUT: Duration = Duration::from_mins(1);
+        let machine = Arc::new(RwLock::new(kv::Machine::new()));
+        let (handle, _ends) = Handle::for_tests(Arc::clone(&machine), vec![]);
+        let mut applying = machine.write().expect("the lock is not poisoned");
+        let put = kv::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+        let at = kv::LogPosition { term: 1, index: 1 };
+        applying.apply(at, kv::Command::Put(put)).expect("the put is valid");
+        applying.compact_step(1);
+        let (reply, reported) = std::sync::mpsc::channel();
+        std::thread::spawn(move || drop(reply.send(handle.report())));
+        let report = reported.recv_timeout(TIMEOUT).expect("a report while the store is locked");
+        assert_eq!((report.revision, report.data_bytes), (2, applying.store().size_bytes()));
+    }
+}
