@@ -85,6 +85,7 @@ fn note_conditions(
     operations: &handlers::Server,
     security: &Security,
 ) {
+    metrics.disk_hung.set(i64::from(operations.handle().status().disk_hung));
     let alarms = operations.known_alarms();
     for (name, kind) in [("NOSPACE", kv::AlarmKind::NoSpace), ("CORRUPT", kv::AlarmKind::Corrupt)] {
         metrics.set_alarms(name, alarms.iter().filter(|alarm| alarm.kind == kind).count());

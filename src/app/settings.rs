@@ -194,6 +194,8 @@ pub(super) fn first_status(config: &NodeConfig, node_id: NodeId, cluster_id: u64
         lacks_data: true,
         is_intact: true,
         disk_stalled: false,
+        disk_hung: false,
+        commit_stalled: false,
         halted_before: None,
         shutting_down: false,
         learner: false,

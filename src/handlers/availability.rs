@@ -34,6 +34,17 @@ impl Server {
         status.ready && !status.removed && !self.handle.is_draining()
     }
 
+    /// Why writes to this member time out, if they do. A read may still succeed, so a health check
+    /// that only reads must also ask this.
+    pub(crate) fn write_obstacle(&self) -> Option<&'static str> {
+        let status = self.handle.status();
+        if status.disk_hung {
+            Some("the disk of this member completes no write")
+        } else {
+            status.commit_stalled.then_some("entries wait, and none is committed")
+        }
+    }
+
     /// Whether this member is temporarily unable to serve: it is starting, joining, being rebuilt
     /// or removed, or is a stale replica. A halted member and a permanent learner do not count,
     /// because their state lasts until an operator acts.

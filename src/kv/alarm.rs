@@ -80,7 +80,12 @@ impl Alarms {
     /// Whether the data of `member` differs from that of the others, or may differ.
     pub(super) fn is_corrupt(&self, member: u64) -> bool {
         let named = Alarm { member, kind: AlarmKind::Corrupt };
-        self.raised.contains_key(&named) || self.raised.iter().any(stops_changes)
+        self.raised.contains_key(&named) || self.forbid_changes()
+    }
+
+    /// Whether an alarm forbids all changes of data.
+    pub(super) fn forbid_changes(&self) -> bool {
+        self.raised.iter().any(stops_changes)
     }
 }
 

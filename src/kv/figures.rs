@@ -1,5 +1,6 @@
 //! Statistics of the store that other threads can read without taking the store's lock.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::os::sync::MutexExt;
@@ -12,7 +13,14 @@ use super::types::{Alarm, AlarmKind};
 
 /// The revision, the sizes and the alarms of a store. Clones share the values.
 #[derive(Clone, Debug, Default)]
-pub struct StoreFigures(Arc<Mutex<Figures>>);
+pub struct StoreFigures(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    figures: Mutex<Figures>,
+    /// Outside the lock, because every request reads this flag.
+    forbids_changes: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Figures {
@@ -40,37 +48,42 @@ pub(crate) struct StoreSummary {
 impl StoreFigures {
     /// The [revision](Store::revision) of the store.
     pub fn revision(&self) -> i64 {
-        self.0.locked().summary.revision
+        self.0.figures.locked().summary.revision
     }
 
     /// The [size](Store::size_bytes) of the store.
     pub fn size_bytes(&self) -> u64 {
-        self.0.locked().summary.size_bytes
+        self.0.figures.locked().summary.size_bytes
     }
 
     pub(crate) fn summary(&self) -> StoreSummary {
-        self.0.locked().summary
+        self.0.figures.locked().summary
     }
 
     /// The [sizes](Store::sizes) of the store, and whether the alarm `NOSPACE` is active.
     pub(crate) fn space(&self) -> (Sizes, bool) {
-        let figures = self.0.locked();
+        let figures = self.0.figures.locked();
         (figures.summary.sizes, figures.has_space_alarm)
     }
 
     /// The [alarms](Store::alarms) of the store.
     pub(crate) fn alarms(&self) -> Vec<(Alarm, bool)> {
-        self.0.locked().alarms.iter().collect()
+        self.0.figures.locked().alarms.iter().collect()
     }
 
     /// Whether the data of `member` [may be corrupt](Store::is_corrupt).
     pub(crate) fn is_corrupt(&self, member: u64) -> bool {
-        self.0.locked().alarms.is_corrupt(member)
+        self.0.figures.locked().alarms.is_corrupt(member)
+    }
+
+    /// Whether a `CORRUPT` alarm forbids all changes of data.
+    pub(crate) fn forbids_changes(&self) -> bool {
+        self.0.forbids_changes.load(Ordering::Relaxed)
     }
 
     /// Whether the store [is unused](Store::is_unused).
     pub(crate) fn is_unused(&self) -> bool {
-        self.0.locked().is_unused
+        self.0.figures.locked().is_unused
     }
 
     pub(super) fn follow(&self, store: &Store, applied: u64) {
@@ -90,6 +103,7 @@ impl StoreFigures {
             has_space_alarm: store.alarms().any(|(alarm, _)| alarm.kind == AlarmKind::NoSpace),
             is_unused: store.is_unused(),
         };
-        *self.0.locked() = figures;
+        *self.0.figures.locked() = figures;
+        self.0.forbids_changes.store(store.alarms.forbid_changes(), Ordering::Relaxed);
     }
 }

@@ -93,8 +93,13 @@ impl Watchdog {
 
     /// Whether the driver has completed an iteration within the watchdog timeout.
     pub fn is_fresh(&self) -> bool {
-        let idle_ms = self.elapsed_ms().saturating_sub(self.beat_ms.load(Ordering::Relaxed));
-        idle_ms < WATCHDOG_TIMEOUT.as_millis() as u64
+        self.silence() < WATCHDOG_TIMEOUT
+    }
+
+    /// The time since the driver last completed an iteration.
+    pub(crate) fn silence(&self) -> Duration {
+        let beat_ms = self.beat_ms.load(Ordering::Relaxed);
+        Duration::from_millis(self.elapsed_ms().saturating_sub(beat_ms))
     }
 
     fn elapsed_ms(&self) -> u64 {

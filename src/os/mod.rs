@@ -15,6 +15,7 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
+use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use rustix::io::Errno;
 
 pub(crate) use system::{
@@ -80,6 +81,13 @@ mod system {
     pub(crate) fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
         SocketAddr::from_pathname(name)
     }
+}
+
+/// Sets the times of `file` to the present. Unlike [`File::set_modified`], this needs only the
+/// permission to write, and a Kubernetes volume often belongs to root.
+pub(crate) fn touch(file: &File) -> io::Result<()> {
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    Ok(futimens(file, &Timestamps { last_access: now, last_modification: now })?)
 }
 
 /// Reads the resident set size of this process. The file stays open, because a flood of connections

@@ -17,7 +17,7 @@ use super::{Admin, query_values, text};
 /// A check, which succeeds or fails with a reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
-    /// The event loop has run recently, and the disk is not stalled.
+    /// The event loop has run recently, and the disk is not hung.
     EventLoop,
     /// Checks that no CORRUPT alarm names this member. (Damage on disk stops the process instead.)
     DataCorruption,
@@ -26,7 +26,7 @@ enum Check {
     StoreRead,
     /// A client's serializable read succeeds.
     SerializableRead,
-    /// A client's linearizable read succeeds.
+    /// A client's linearizable read succeeds, and writes are committed.
     LinearizableRead,
     /// Checks that the member still applies entries. Applying halts at a committed entry that this
     /// release is too old to understand.
@@ -65,11 +65,17 @@ fn check_write_time(held: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a read with this consistency would succeed, without reading a key.
+/// Checks that a read with this consistency would succeed, without reading a key. As in etcd, a
+/// linearizable read stands for the ability to commit.
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
     if server.handle().status().lacks_data {
         // Fail at once, because a linearizable read would block the probe until its timeout.
         return Err("this member has not received the cluster's data yet".to_owned());
+    }
+    if let Some(obstacle) = server.write_obstacle()
+        && consistency == Consistency::Linearizable
+    {
+        return Err(obstacle.to_owned());
     }
     server.wait_for(consistency).await.map_err(|error| match error {
         handlers::Error::Request(error) => format!("etcdserver: {error}"),

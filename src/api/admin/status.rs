@@ -92,6 +92,8 @@ struct StatusView {
     ready: bool,
     applied_at_start: bool,
     disk_stalled: bool,
+    disk_hung: bool,
+    commit_stalled: bool,
     /// The index of the first entry that this release does not understand. The member has stopped
     /// applying just before that entry.
     halted_before: Option<u64>,
@@ -180,6 +182,8 @@ fn view(admin: &Admin) -> StatusView {
         ready: status.ready,
         applied_at_start: status.applied_at_start,
         disk_stalled: status.disk_stalled,
+        disk_hung: status.disk_hung,
+        commit_stalled: status.commit_stalled,
         halted_before: status.halted_before.map(|index| index.0),
         leader_confirmed: status.leader_confirmed,
         leader_priority: handle.leadership().rank().priority.0,

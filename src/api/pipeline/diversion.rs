@@ -38,6 +38,9 @@ pub(super) struct Diversion<'a> {
 
 impl Diversion<'_> {
     pub(super) async fn destination(self) -> Destination {
+        if self.needs == Needs::OwnQuorum && self.server.write_obstacle().is_some() {
+            return Destination::Nowhere(Error::NotReady);
+        }
         if self.needs == Needs::ThisMember || !self.server.is_in_transient_state() {
             return self.admit().await.map_or_else(Destination::Nowhere, |()| Destination::Here);
         }

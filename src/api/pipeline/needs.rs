@@ -21,7 +21,7 @@ const HEALTH_KEY: &[u8] = b"health";
 pub(super) enum Needs {
     /// The call is about the local member, so it cannot be forwarded.
     ThisMember,
-    /// The call is a health check's linearizable read, so this member itself must reach a quorum.
+    /// The call is a health check's linearizable read, so this member must be able to commit.
     OwnQuorum,
     Membership,
     /// The call needs only the local store, which may be somewhat stale.

@@ -18,11 +18,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::os::timer::DeadlineTimer;
 use crate::raft::{Index, Message, NodeId, Role, SoftState};
 use crate::storage::Disk;
+use crate::telemetry::condition_log::{ConditionLog, Line, REPEAT_INTERVAL};
 use crate::telemetry::metrics::{Metrics, mirror};
 
 use super::client::large_writes::LargeWrites;
@@ -147,6 +148,7 @@ pub struct Driver<S, D: Disk> {
     reporter: Reporter,
     leader_changes: LeaderChanges,
     timeouts: TimeoutReport,
+    disk_stalls: ConditionLog,
     entry_times: EntryTimes,
     large_writes: LargeWrites,
     confirm_ticks: u32,
@@ -178,6 +180,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             reporter: Reporter::new(tick, Instant::now(), timeline),
             leader_changes: LeaderChanges::new(Members::new(Vec::new())),
             timeouts: TimeoutReport::new(tick),
+            disk_stalls: ConditionLog::ending_after(REPEAT_INTERVAL),
             entry_times,
             large_writes,
             confirm_ticks,
@@ -266,6 +269,16 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let (least, longest) = self.engine.election_ticks();
         let seconds = self.timeouts.report(least, longest);
         self.metrics.election_timeout_seconds.set(seconds);
+        let is_slow = self.engine.disk_stalled() && !self.engine.disk_hung();
+        match self.disk_stalls.observe(is_slow, Instant::now()) {
+            Some(Line::Holds) => {
+                warn!("the disk has stalled: a write takes longer than an election timeout");
+            }
+            Some(Line::Ended) if !self.engine.disk_hung() => {
+                info!("the disk has not stalled for a minute");
+            }
+            Some(Line::Ended) | None => {}
+        }
         let short = self.disk_space.is_short();
         if std::mem::replace(&mut self.disk_space_short, short) != short {
             self.engine.handle(Event::DiskSpaceShort(short));
@@ -342,8 +355,10 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         match effect {
             Effect::Send(message) => self.peer_sender.send(message),
             Effect::Persist(persist) => {
-                // A leader must not block on the write, because that would delay replication.
-                let may_wait = self.engine.seen().role != Role::Leader;
+                // A leader must not block on the write, because that would delay replication. Nor
+                // may a member whose disk stalls, because it could then not report the stall.
+                let may_wait =
+                    self.engine.seen().role != Role::Leader && !self.engine.disk_stalled();
                 self.entry_times.writing(&persist);
                 if let Some(seq) = self.persister.submit(persist, may_wait) {
                     self.handle(Event::Persisted { seq });

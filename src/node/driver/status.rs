@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tracing::{info, warn};
-
 use crate::node::status::Status;
 use crate::raft::Role;
 use crate::storage::Disk;
@@ -23,13 +21,6 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         if !changed {
             return;
         }
-        match (self.status.borrow().disk_stalled, next.disk_stalled) {
-            (false, true) => {
-                warn!("the disk has stalled: a write takes longer than an election timeout");
-            }
-            (true, false) => info!("the disk has recovered from its stall"),
-            (false, false) | (true, true) => {}
-        }
         let metrics = &self.metrics;
         metrics.has_leader.set(i64::from(next.leader.is_some()));
         metrics.is_leader.set(i64::from(next.role == Role::Leader));
@@ -45,7 +36,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     fn status_now(&self) -> Status {
         let raft = self.engine.raft();
         let seen = self.engine.seen();
-        let disk_stalled = self.engine.disk_stalled();
+        let (disk_hung, commit_stalled) = (self.engine.disk_hung(), self.engine.commit_stalled());
+        let can_commit = !disk_hung && !commit_stalled;
         let halted_before = self.engine.halted_before();
         let shutting_down = self.engine.stopping();
         let applied_at_start = self.engine.caught_up();
@@ -68,20 +60,23 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             match_indexes: Arc::clone(&self.match_indexes),
             proposals_pending: self.engine.proposals_pending(),
             // A member whose log waits for disk space stays alive: a restart would not free any.
-            alive: !disk_stalled || self.disk_space.log_is_waiting(),
+            alive: !disk_hung || self.disk_space.log_is_waiting(),
             ready: seen.leader.is_some()
                 && applied_at_start
                 && !shutting_down
-                && !disk_stalled
+                && can_commit
                 && halted_before.is_none()
                 && !lacks_data
                 && (replica || !learner),
             leader_confirmed: seen.role == Role::Leader
+                && can_commit
                 && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
             applied_at_start,
             lacks_data,
             is_intact: self.engine.is_intact(),
-            disk_stalled,
+            disk_stalled: self.engine.disk_stalled(),
+            disk_hung,
+            commit_stalled,
             halted_before,
             shutting_down,
             learner,

@@ -1,11 +1,11 @@
-//! The batches in flight to the disk: the actions that wait for them, and the detection of a hung
-//! disk.
+//! The batches in flight to the disk: the actions that wait for them, and the detection of a
+//! stalled disk.
 //!
 //! How long a batch may take depends on the bytes that are written before it: a large write takes
 //! long on a healthy disk too, and the next leader would have the same load. Ticks in which this
 //! member did not run do not count, since it could not have noticed the write's completion.
 //!
-//! A disk that is always slow does not count as hung: the limit rises with the time that recent
+//! A disk that is always slow does not count as stalled: the limit rises with the time that recent
 //! batches took. Otherwise members with equally slow disks would pass leadership around for ever.
 
 use std::collections::VecDeque;
@@ -80,6 +80,11 @@ impl InFlightBatches {
     /// Whether no batch is in flight.
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
+    }
+
+    /// For how many ticks the oldest batch has been in flight.
+    pub fn longest_wait_ticks(&self) -> u64 {
+        self.batches.front().map_or(0, |batch| self.now - batch.since)
     }
 
     /// A tick has passed.

@@ -25,9 +25,9 @@ impl<T: Replies> Engine<T> {
         self.transfer_leadership_if_unfit();
     }
 
-    /// Transfers leadership if this leader cannot serve clients: it is stopping, its disk hangs, or
-    /// its state machine has halted. Each tick retries, because the core refuses the transfer while
-    /// no other member can lead.
+    /// Transfers leadership if this leader cannot serve clients: it is stopping, its disk stalls,
+    /// or its state machine has halted. Each tick retries, because the core refuses the transfer
+    /// while no other member can lead.
     pub(super) fn transfer_leadership_if_unfit(&mut self) {
         let unfit = self.disk_stalled() || self.stopping || self.leads_halted();
         if self.seen.role == Role::Leader && unfit {

@@ -40,6 +40,7 @@ mod proposals;
 mod reads;
 mod rebuild;
 mod snapshots;
+mod stalls;
 
 use in_flight::{AfterSync, InFlightBatches};
 use laggards::Laggard;
@@ -49,6 +50,7 @@ use pacer::Pacer;
 use participation::Gate;
 use reads::ReadWaiter;
 use snapshots::SnapshotWork;
+use stalls::Stalls;
 
 use lessor::LessorConfig;
 use pending::{Pending, Tick};
@@ -125,6 +127,7 @@ pub struct Engine<T: Replies> {
     /// The term of the last entry that was passed to the state machine.
     applying_term: Term,
     in_flight: InFlightBatches,
+    stalls: Stalls,
     transfers: Pending<(), T::Done>,
     snapshots: SnapshotWork,
     laggards: BTreeMap<NodeId, Laggard>,
@@ -174,6 +177,7 @@ impl<T: Replies> Engine<T> {
             applied,
             applying_term: Term::default(),
             in_flight: InFlightBatches::default(),
+            stalls: Stalls::default(),
             transfers: Pending::default(),
             snapshots: SnapshotWork {
                 log_bytes,
@@ -214,11 +218,6 @@ impl<T: Replies> Engine<T> {
     /// Whether everything that was committed when this member started is applied.
     pub fn caught_up(&self) -> bool {
         self.catch_up == CatchUp::Done
-    }
-
-    /// Whether a batch has waited for the disk for too long.
-    pub fn disk_stalled(&self) -> bool {
-        self.in_flight.is_stalled(self.config.disk_stall_ticks)
     }
 
     /// The entry before which the state machine has halted.
@@ -273,6 +272,7 @@ impl<T: Replies> Engine<T> {
             Event::ApplyHalted { before } => self.apply_halted(before),
             Event::Shrunk { data_bytes } => self.set_data_bytes(data_bytes),
             Event::DiskSpaceShort(short) => self.snapshots.disk_space_short = short,
+            Event::DiskProbed { has_failed } => self.stalls.has_probe_failed = has_failed,
             Event::SnapshotSaved { meta } => self.snapshot_saved(&meta),
             Event::SaveSnapshot => self.save_snapshot(),
             Event::SnapshotUnreadable { upto } => self.snapshot_unreadable(upto),
@@ -315,6 +315,7 @@ impl<T: Replies> Engine<T> {
                 self.raft.tick();
             }
             self.in_flight.tick();
+            self.tick_commit_wait();
         }
         // Deadlines are coarse: checking all requests every few ticks is enough.
         if self.now.is_multiple_of(8) {
@@ -392,7 +393,7 @@ impl<T: Replies> Engine<T> {
         if let Some(soft_state) = soft_state {
             self.soft_state(soft_state);
         }
-        messages.retain(|message| self.passes(message));
+        messages.retain(|message| self.passes(message) && !self.withholds(message));
         self.effects.extend(messages.into_iter().map(Effect::Send));
         if let Some(persist) = persist {
             self.persist(persist);
@@ -455,6 +456,7 @@ impl<T: Replies> Engine<T> {
 
     fn persisted(&mut self, seq: PersistSeq) {
         self.raft.persisted(seq);
+        self.stalls.has_probe_failed = false;
         while let Some(AfterSync { restore, messages }) = self.in_flight.take_durable(seq) {
             self.effects.extend(messages.into_iter().map(Effect::Send));
             if let Some(meta) = restore {

@@ -24,6 +24,8 @@ pub struct Conditions {
     pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,
+    pub(crate) disk_hung: bool,
+    pub(crate) commit_stalled: bool,
     pub(crate) disk_damaged: bool,
     pub(crate) lacks_data: bool,
     /// The member's directory holds the cluster's data, even if the member is not yet allowed to

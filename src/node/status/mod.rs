@@ -51,10 +51,10 @@ pub struct Status {
     pub proposals_pending: usize,
     /// The member's event loop and disk make progress.
     pub alive: bool,
-    /// The member is a voter or a replica, knows a leader, has applied all entries committed before
-    /// it started, and is neither halted, stopping nor too far behind.
+    /// A write that is sent to the member could be committed, unless space is short. The member is
+    /// a voter or a replica, and has applied all entries committed before it started.
     pub ready: bool,
-    /// The member leads, and has had contact with a quorum within an election timeout.
+    /// The member leads, can commit, and has had contact with a quorum within an election timeout.
     pub leader_confirmed: bool,
     /// The member has applied all entries committed before it started.
     pub applied_at_start: bool,
@@ -63,8 +63,12 @@ pub struct Status {
     pub lacks_data: bool,
     /// Whether the member started with data or has caught up. It may still be barred from serving.
     pub is_intact: bool,
-    /// A write has waited for the disk for too long.
+    /// A write has waited for the disk much longer than usual.
     pub disk_stalled: bool,
+    /// The disk has completed no write for so long that requests time out.
+    pub disk_hung: bool,
+    /// There is a leader, but entries have waited for so long that requests time out.
+    pub commit_stalled: bool,
     /// The index of an entry that this version does not understand, if the state machine has halted
     /// before such an entry.
     pub halted_before: Option<Index>,
@@ -135,10 +139,11 @@ impl Status {
     pub(super) fn is_urgent_since(&self, last: &Self) -> bool {
         let urgent = |status: &Self| {
             let Self { role, term, leader, leader_confirmed, learner, removed, .. } = *status;
-            let Self { alive, ready, applied_at_start, disk_stalled, .. } = *status;
+            let Self { alive, ready, applied_at_start, .. } = *status;
+            let Self { disk_stalled, disk_hung, commit_stalled, .. } = *status;
             let Self { halted_before, shutting_down, lacks_data, replica, .. } = *status;
             let raft = (role, term, leader, leader_confirmed, learner, replica, removed);
-            let process = (alive, ready, applied_at_start, disk_stalled);
+            let process = (alive, ready, applied_at_start, disk_stalled, disk_hung, commit_stalled);
             (raft, process, halted_before, shutting_down, lacks_data)
         };
         urgent(self) != urgent(last)
@@ -179,6 +184,8 @@ impl Status {
             lacks_data: false,
             is_intact: true,
             disk_stalled: false,
+            disk_hung: false,
+            commit_stalled: false,
             halted_before: None,
             shutting_down: false,
             learner: false,

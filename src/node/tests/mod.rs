@@ -18,6 +18,7 @@ mod leases;
 mod membership;
 mod proposals;
 mod snapshots;
+mod stalls;
 
 /// The reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +38,10 @@ struct Cluster {
     down: BTreeSet<NodeId>,
     /// Members whose writes never complete.
     hung: BTreeSet<NodeId>,
+    /// The last batch that each member in `hung` has begun to write.
+    unwritten: BTreeMap<NodeId, raft::PersistSeq>,
+    /// Whether the network drops every append that has entries, and delivers all else.
+    loses_entries: bool,
     /// Members whose state machine has halted.
     halted: BTreeSet<NodeId>,
     applied: BTreeMap<NodeId, Vec<Bytes>>,
@@ -109,6 +114,8 @@ impl Cluster {
             network: VecDeque::new(),
             down: BTreeSet::new(),
             hung: BTreeSet::new(),
+            unwritten: BTreeMap::new(),
+            loses_entries: false,
             halted: BTreeSet::new(),
             applied: BTreeMap::new(),
             withheld: Vec::new(),
@@ -139,7 +146,9 @@ impl Cluster {
             for effect in effects {
                 match effect {
                     Effect::Send(message) => self.network.push_back(message),
-                    Effect::Persist(_) if self.hung.contains(&member) => {}
+                    Effect::Persist(batch) if self.hung.contains(&member) => {
+                        self.unwritten.insert(member, batch.seq);
+                    }
                     Effect::Persist(batch) => reports.push(Event::Persisted { seq: batch.seq }),
                     Effect::Apply(entries) if self.halted.contains(&member) => {
                         self.withheld.extend(entries.into_iter().filter_map(|(entry, _)| {
@@ -170,9 +179,7 @@ impl Cluster {
                     }
                     Effect::TransferDone(reply) => self.hear(reply, Heard::Moved),
                     Effect::ChangeDone(reply) => self.hear(reply, Heard::Changed),
-                    Effect::Removed => {
-                        self.removed.insert(member);
-                    }
+                    Effect::Removed => self.removed.extend([member]),
                     Effect::Fail(reply, why) => {
                         self.hear(reply.into_inner(), Heard::Failed(why));
                     }
@@ -218,7 +225,12 @@ impl Cluster {
                 return;
             }
             for message in std::mem::take(&mut self.network) {
+                let is_lost = match &message.body {
+                    raft::Body::Append { entries, .. } => self.loses_entries && !entries.is_empty(),
+                    _ => false,
+                };
                 let reached = self.members.contains_key(&message.to)
+                    && !is_lost
                     && !self.down.contains(&message.to)
                     && !self.down.contains(&message.from);
                 if reached {
@@ -461,17 +473,6 @@ fn leader_gives_up_leadership_and_refuses_requests_when_apply_halts() {
     cluster.propose(next, 5);
     cluster.settle();
     assert!(matches!(cluster.heard[&5], Heard::Applied(_)), "a halted member counts for a quorum");
-}
-
-#[test]
-fn hung_disk_is_reported_and_ends_leadership() {
-    let mut cluster = Cluster::new();
-    let leader = cluster.elect();
-    cluster.hung.insert(id(leader));
-    cluster.propose(leader, 1);
-    cluster.tick(200);
-    assert!(cluster.members[&id(leader)].disk_stalled());
-    assert_ne!(cluster.members[&id(leader)].seen().role, Role::Leader);
 }
 
 /// Retries must back off, because each attempt fills up a nearly full disk.

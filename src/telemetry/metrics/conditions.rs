@@ -1,4 +1,4 @@
-//! Metrics of conditions that need an operator: alarms, expiring certificates, and lagging
+//! Metrics of conditions that need an operator, such as alarms, expiring certificates and lagging
 //! replicas. They are updated at each scrape.
 
 use std::sync::atomic::AtomicU64;
@@ -9,9 +9,10 @@ use prometheus_client::registry::Registry;
 
 use super::Labels;
 
-/// The gauges for alarms, certificate expiry and replica lag.
+/// The gauges of the conditions.
 #[derive(Debug, Default)]
 pub struct ConditionMetrics {
+    pub(crate) disk_hung: Gauge,
     alarms: Family<Labels, Gauge>,
     certificates: Family<Labels, Gauge>,
     lag_revisions: Family<Labels, Gauge>,
@@ -20,6 +21,11 @@ pub struct ConditionMetrics {
 
 impl ConditionMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "raft_node_disk_hung",
+            "Whether the disk has completed no write within the request timeout",
+            self.disk_hung.clone(),
+        );
         registry.register("raft_node_alarms", "Alarms of the cluster", self.alarms.clone());
         registry.register(
             "raft_node_certificate_expiry_timestamp_seconds",

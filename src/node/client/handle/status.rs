@@ -14,21 +14,22 @@ impl<S> Handle<S> {
     /// The latest status.
     pub fn status(&self) -> Arc<Status> {
         let status = Arc::clone(&self.status.borrow());
-        if !status.alive || self.watchdog.is_fresh() {
-            let is_stale = status.replica && status.ready && self.is_stale();
-            return if is_stale {
-                Arc::new(Status { ready: false, ..(*status).clone() })
-            } else {
-                status
-            };
+        if status.alive && !self.watchdog.is_fresh() {
+            // The driver hangs, so the status that it last published is stale. The driver waits for
+            // nothing but its own writes to the log, so a long silence means a hung disk.
+            return Arc::new(Status {
+                alive: false,
+                ready: false,
+                leader_confirmed: false,
+                disk_hung: self.watchdog.silence() > self.limits.request_timeout,
+                ..(*status).clone()
+            });
         }
-        // The driver hangs, so the status that it last published is stale.
-        Arc::new(Status {
-            alive: false,
-            ready: false,
-            leader_confirmed: false,
-            ..(*status).clone()
-        })
+        let refuses_writes = || self.figures.forbids_changes() || status.replica && self.is_stale();
+        if status.ready && refuses_writes() {
+            return Arc::new(Status { ready: false, ..(*status).clone() });
+        }
+        status
     }
 
     /// Subscribes to status changes other than indexes and counts. Do not subscribe per client,
@@ -65,6 +66,8 @@ impl<S> Handle<S> {
                 disk_free_bytes: Some(self.space.disk.free_bytes()).filter(|free| *free > 0),
                 disk_full: level.is_disk_short,
                 disk_stalled: status.disk_stalled,
+                disk_hung: status.disk_hung,
+                commit_stalled: status.commit_stalled,
                 lacks_data: status.lacks_data,
                 is_intact: status.is_intact,
                 halted_before: status.halted_before.map(|index| index.0),
