@@ -47,7 +47,7 @@ impl Alarms {
         if self.raised.is_empty() {
             return None;
         }
-        if command.changes_data() && self.raised.iter().any(stops_changes) {
+        if command.changes_data() && self.forbid_changes() {
             return Some(Error::Corrupt);
         }
         let no_space = self.raised.keys().any(|alarm| alarm.kind == AlarmKind::NoSpace);

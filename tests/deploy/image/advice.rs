@@ -69,7 +69,7 @@ async fn type_all(containers: &Containers, place: &str, tools: &Path) {
     eventually("the card for the stopped member", async || {
         let advice =
             docker(&["exec", "node2", "raft-node", "doctor"]).expect_err("a member is away");
-        if advice.contains(&format!("$ {}", ANSWERS[0].0)) { Ok(()) } else { Err(advice) }
+        if advice.contains("node1 stopped cleanly") { Ok(()) } else { Err(advice) }
     })
     .await;
     for (command, answer) in ANSWERS {

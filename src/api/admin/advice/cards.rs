@@ -34,6 +34,31 @@ pub(super) const NO_QUORUM: Card = Card {
     manual: "docs/runbooks.md#raftquorumlost",
 };
 
+pub(super) const NO_QUORUM_AFTER_STOPS: Card = Card {
+    remedy: "Start the members that were stopped, with their own data directories.",
+    command: None,
+    ..NO_QUORUM
+};
+
+pub(super) const NO_QUORUM_OF_DISKS: Card = Card {
+    remedy: "Repair the disks that take no writes, and start any member that is down. The cluster \
+             then recovers by itself.",
+    command: None,
+    ..NO_QUORUM
+};
+
+pub(super) const NO_COMMIT: Card = Card {
+    kind: "no-commit",
+    severity: Severity::Critical,
+    title: "There is a leader, but nothing is committed",
+    effect: "Writes time out. Reads may still succeed.",
+    remedy: "Too few voters take the leader's entries. Start any member that is down, and follow \
+             the other advice. Without other advice, check that large packets pass between the \
+             members.",
+    command: Some("raft-node health --cluster"),
+    manual: "docs/operations.md#health",
+};
+
 pub(super) const NO_LEADER: Card = Card {
     kind: "no-leader",
     severity: Severity::Critical,
@@ -209,6 +234,18 @@ pub(super) const DISK_FULL: Card = Card {
     manual: "docs/runbooks.md#raftdiskfull",
 };
 
+pub(super) const DISK_HUNG: Card = Card {
+    kind: "disk-hung",
+    severity: Severity::Critical,
+    title: "A disk takes no writes",
+    effect: "Writes time out at that member, and the member counts in no quorum.",
+    remedy: "Check whether that member's volume is frozen, detached or read-only, and read the \
+             kernel's log. Once a hung disk answers, the member recovers by itself. If the disk is \
+             lost, start the member on an empty one.",
+    command: None,
+    manual: "docs/operations.md#health",
+};
+
 pub(super) const DISK_DAMAGED: Card = Card {
     kind: "disk-damaged",
     severity: Severity::Critical,
@@ -231,6 +268,13 @@ pub(super) const MEMBER_DOWN: Card = Card {
              member.",
     command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftmemberdown",
+};
+
+pub(super) const MEMBER_STOPPED: Card = Card {
+    title: "A member was stopped",
+    remedy: "Start that member again. If it is to stay away, remove it from the cluster.",
+    command: None,
+    ..MEMBER_DOWN
 };
 
 pub(super) const REBUILDING: Card = Card {
@@ -266,6 +310,12 @@ pub(super) const REPLICA: Card = Card {
              have. It catches up by itself. If its machine is lost, remove it.",
     command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftreplicabehind",
+};
+
+pub(super) const REPLICA_STOPPED: Card = Card {
+    remedy: "Start that replica again. If it is to stay away, remove it from the cluster.",
+    command: None,
+    ..REPLICA
 };
 
 pub(super) const DISK_SLOW: Card = Card {

@@ -5,6 +5,7 @@
 
 mod cards;
 mod members;
+mod quorum;
 mod rules;
 #[cfg(test)]
 mod tests;

@@ -53,7 +53,7 @@ impl Observations<'_> {
     }
 
     /// The reports of the reachable members. An unreachable member's last report is stale.
-    fn reports(&self) -> impl Iterator<Item = (&MemberView, &MemberReport)> {
+    pub(super) fn reports(&self) -> impl Iterator<Item = (&MemberView, &MemberReport)> {
         let present = self.view.members.iter().filter(|view| !self.is_away(view));
         present.filter_map(|view| Some((view, view.report.as_deref()?)))
     }
@@ -97,15 +97,15 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
     advisor.advice
 }
 
-struct Advisor<'a> {
-    facts: &'a Observations<'a>,
+pub(super) struct Advisor<'a> {
+    pub(super) facts: &'a Observations<'a>,
     advice: Vec<Advice>,
 }
 
 impl Advisor<'_> {
     /// Adds a finding to the advice for `card`. The finding's text is the name of `member` followed
     /// by `predicate`, such as "has no data yet".
-    fn find(&mut self, card: &Card, member: u64, predicate: &str) {
+    pub(super) fn find(&mut self, card: &Card, member: u64, predicate: &str) {
         let text = format!("{} {predicate}.", self.facts.name(member));
         self.add(card, member, Finding { text, percent: None });
     }
@@ -129,89 +129,18 @@ impl Advisor<'_> {
         });
     }
 
-    fn quorum(&mut self) {
-        let facts = self.facts;
-        let (local_id, members) = (facts.view.by.get(), &facts.view.members);
-        let voters = || members.iter().filter(|view| !view.member.learner);
-        let is_empty = |view: &MemberView| {
-            view.report.as_ref().is_some_and(|report| report.conditions.is_empty())
-        };
-        // While there is no leader, count only voters with data, since the others cannot elect one.
-        let counts =
-            |view: &&MemberView| !facts.is_away(view) && (facts.has_leader || !is_empty(view));
-        let (all, present) = (voters().count(), voters().filter(counts).count());
-        let needed = all / 2 + 1;
-        // If another member is a confirmed leader, a quorum exists even if this member reaches
-        // fewer voters.
-        let is_led = facts
-            .reports()
-            .any(|(view, report)| report.leader_confirmed && view.member.id != facts.view.by);
-        let lacks_data = facts
-            .reports()
-            .any(|(view, report)| report.conditions.is_empty() && view.member.id == facts.view.by);
-        let card = match (facts.has_leader, present >= needed || is_led) {
-            (false, _) if lacks_data => &cards::WAITING,
-            (true, true) => &cards::MEMBER_DOWN,
-            (false, true) => &cards::NO_LEADER,
-            (_, false) => &cards::NO_QUORUM,
-        };
-        let mut needs_count = !facts.has_leader;
-        for view in members.iter().filter(|view| facts.is_away(view)) {
-            let id = view.member.id.get();
-            let mut serving = facts.reports().filter(|(_, report)| report.ready);
-            let address = &view.member.peer_addr;
-            if facts.reports().any(|(_, report)| report.conditions.rivals.contains(address)) {
-                self.find(
-                    &cards::SECOND_CLUSTER,
-                    id,
-                    "has a peer address that a member of the second cluster now uses",
-                );
-            } else if facts.left_behind.contains(&view.member.id)
-                && !facts.view.awaits_rebuild(view)
-            {
-                self.find(&cards::LEFT_BEHIND, id, "was left behind by RAFT_FORCE_NEW_CLUSTER");
-            } else if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
-                self.find(&cards::FENCED, id, "started with data from a conflicting history");
-            } else if facts.view.awaits_rebuild(view) {
-                self.find(&cards::REBUILDING, id, "runs without its data, and asks to be rebuilt");
-            } else if !view.member.replica
-                && !facts.alarms.contains(&(Alarm { member: id, kind: AlarmKind::Corrupt }, true))
-            {
-                let seconds = view.silent.as_ref().map_or(0, |(time, _)| time.as_secs());
-                let time = humantime::format_duration(Duration::from_secs(seconds));
-                let predicate = if view.has_stopped {
-                    format!("stopped cleanly {time} ago, and has not rejoined")
-                } else {
-                    format!("has not answered for {time}")
-                };
-                self.find(card, id, &predicate);
-                needs_count = true;
-            }
-        }
-        if lacks_data && !facts.has_leader {
-            self.find(card, local_id, "has no data yet");
-        } else if needs_count {
-            self.find(
-                card,
-                local_id,
-                &format!("reaches {present} of {all} voters, and a quorum is {needed}"),
-            );
-        }
-    }
-
     fn replica(&mut self, view: &MemberView) {
         let (id, is_away) = (view.member.id.get(), self.facts.is_away(view));
-        let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
-        if let Some((silence, _)) = view.silent.as_ref().filter(|_| is_away) {
-            let silence = seconds(silence.as_millis() as u64);
-            self.find(&cards::REPLICA, id, &format!("has not answered for {silence}"));
+        if is_away {
+            let card = if view.has_stopped { &cards::REPLICA_STOPPED } else { &cards::REPLICA };
+            self.find(card, id, &absence(view));
         }
         // Skip a replica that has no data yet, because `progress` reports it as being rebuilt.
         let report = view.report.as_ref().filter(|report| !report.conditions.is_empty());
         let Some((report, lag)) = report.zip(view.replica_lag) else { return };
         let age = match lag.ms {
             Some(..=REPLICA_LAG_MS) => None,
-            Some(ms) => Some(format!("up to {} old", seconds(ms))),
+            Some(ms) => Some(format!("up to {} old", whole_seconds(Duration::from_millis(ms)))),
             None => Some("of unknown age".to_owned()),
         };
         if let Some(age) = age {
@@ -314,6 +243,13 @@ impl Advisor<'_> {
         if let Some(index) = report.conditions.halted_before {
             return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
         }
+        if report.conditions.commit_stalled {
+            self.find(
+                &cards::NO_COMMIT,
+                id,
+                "has entries that have waited for the request timeout",
+            );
+        }
         let card = match (report.conditions.is_empty(), report.conditions.snapshot_bytes > 0) {
             (true, _) => &cards::REBUILDING,
             (false, true) if view.member.replica => &cards::REPLICA,
@@ -345,6 +281,9 @@ impl Advisor<'_> {
         }
         if conditions.disk_full {
             return self.find(&cards::DISK_FULL, id, "has no room for its log");
+        }
+        if conditions.disk_hung {
+            return self.find(&cards::DISK_HUNG, id, "cannot write to its data directory");
         }
         let needed = ByteSize(report.data_bytes.saturating_add(SPARE_BYTES));
         if let Some(free) = conditions.disk_free_bytes.map(ByteSize).filter(|free| *free < needed) {
@@ -413,6 +352,20 @@ impl Advisor<'_> {
 
 fn is_overdue(archive: &ArchiveReport) -> bool {
     archive.lag_ms > archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS)
+}
+
+/// How a member went away and when, as a sentence without its subject.
+pub(super) fn absence(view: &MemberView) -> String {
+    let time = whole_seconds(view.silent.as_ref().map(|(time, _)| *time).unwrap_or_default());
+    if view.has_stopped {
+        format!("stopped cleanly {time} ago, and has not rejoined")
+    } else {
+        format!("has not answered for {time}")
+    }
+}
+
+fn whole_seconds(time: Duration) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(time.as_secs()))
 }
 
 /// `part` as a percentage of `whole`, or 0 if `whole` is 0.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::handlers::{ClusterView, MemberView};
 use crate::kv::{Alarm, AlarmKind};
 use crate::node::replica_lag::ReplicaLag;
+use crate::node::status::conditions::Conditions;
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
 use crate::telemetry::metrics::ArchiveReport;
@@ -288,5 +289,54 @@ fn cluster_health_shows_a_member_as_serving_only_if_it_just_reported_ready() {
         let reached: &[u64] = if matches!(link, Link::Answers | Link::IsSlow) { &[3] } else { &[] };
         let all = with_facts(reached, change, |facts| health_of_all(facts, |_| readiness));
         assert_eq!(all[2].health, expected, "{link:?} {readiness:?}");
+    }
+}
+
+fn conditions(view: &mut MemberView) -> &mut Conditions {
+    &mut Arc::make_mut(view.report.as_mut().unwrap()).conditions
+}
+
+#[test]
+fn voter_with_a_hung_disk_counts_in_no_quorum_but_a_slow_one_does() {
+    for (stalled, hung, expected) in
+        [(2, 0, "disk-slow"), (1, 1, "disk-hung"), (2, 2, "no-quorum disk-hung")]
+    {
+        let found = kinds(&[2, 3], |members| {
+            for (nth, member) in members[1..].iter_mut().enumerate() {
+                conditions(member).disk_stalled = nth < stalled;
+                conditions(member).disk_hung = nth < hung;
+            }
+        });
+        assert_eq!(found, expected);
+    }
+    assert_eq!(with_report(|report| report.conditions.commit_stalled = true), "no-commit");
+}
+
+#[test]
+fn advice_suggests_repairs_only_if_starting_the_stopped_members_is_not_enough() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum State {
+        Up,
+        Stopped,
+        Lost,
+    }
+    use State::{Lost, Stopped, Up};
+    for (peers, kind, suggests_repairs) in [
+        ([Up, Stopped], "member-down", false),
+        ([Up, Lost], "member-down", true),
+        ([Stopped, Stopped], "no-quorum", false),
+        ([Stopped, Lost], "no-quorum", false),
+        ([Lost, Lost], "no-quorum", true),
+    ] {
+        let change = |members: &mut [MemberView]| {
+            for (member, state) in members[1..].iter_mut().zip(peers) {
+                member.silent = (state != Up).then(<_>::default);
+                member.has_stopped = state == Stopped;
+            }
+        };
+        let advice = advice(&[], change, |_| ());
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        let is_repair = ["network", "force", "RAFT_"].iter().any(|word| card.remedy.contains(word));
+        assert_eq!((&card.kind[..], is_repair), (kind, suggests_repairs), "{peers:?}");
     }
 }
