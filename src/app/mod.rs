@@ -36,7 +36,7 @@
 //! | `handlers::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
 //! | `api::Forwarder` | keeps a tunnel to a ready voter while this member cannot serve |
 //! | `keep_alarms`, `corruption` | raises and clears alarms, and bounds held history; compares the members' data |
-//! | `compact_automatically` | compacts history, if that is configured |
+//! | `compact_and_report` | compacts history, if that is configured |
 //! | `disk_probe::run` | writes to the disk of an idle member, to notice that it hangs |
 //! | `Backups::run` | writes backups, if that is configured |
 //! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |

@@ -37,7 +37,7 @@ use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::round::Token;
 use crate::start::security::Security;
 use crate::storage::{PeerDirectories, RealDisk};
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Task};
 use crate::telemetry::trace::Tracer;
 use crate::transport;
 use crate::transport::PeerCalls;
@@ -267,7 +267,7 @@ impl Clients {
             runtime.spawn(operations.clone().create_root(password));
         }
         guard_memory(config, &incoming, &operations, &host)?;
-        start_server_tasks(&runtime, config, &operations);
+        start_server_tasks(&runtime, config, &operations, metrics);
         runtime.spawn(disk_probe::run(handle.clone(), disk.clone()));
         corruption::start(&runtime, config, identity, operations.clone(), disk, host, stop_reason);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
@@ -416,7 +416,12 @@ fn guard_memory(
     memory_guard::start(config.memory_limit, port.connections(), operations.clone())
 }
 
-fn start_server_tasks(runtime: &Runtime, config: &NodeConfig, operations: &handlers::Server) {
+fn start_server_tasks(
+    runtime: &Runtime,
+    config: &NodeConfig,
+    operations: &handlers::Server,
+    metrics: &Metrics,
+) {
     runtime.spawn(memory::purge_periodically());
     runtime.spawn(operations.leases().clone().run());
     runtime.spawn(operations.watches().clone().run());
@@ -424,7 +429,9 @@ fn start_server_tasks(runtime: &Runtime, config: &NodeConfig, operations: &handl
     runtime.spawn(operations.clone().keep_alarms());
     runtime.spawn(operations.clone().delete_abandoned_keys());
     if let Some(retention) = retention(config) {
-        runtime.spawn(operations.clone().compact_automatically(retention));
+        let tasks = metrics.tasks.clone();
+        let succeeded = move |limit| tasks.succeeded(Task::Compaction, limit);
+        runtime.spawn(operations.clone().compact_and_report(retention, succeeded));
     }
 }
 

@@ -19,6 +19,8 @@ const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// The interval between compactions in revision mode.
 const REVISIONS_INTERVAL: Duration = Duration::from_mins(5);
+/// Compaction is not overdue sooner than this, however short the retention period is.
+const AGE_LIMIT_MIN: Duration = Duration::from_mins(1);
 
 /// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +87,16 @@ impl Schedule {
         }
     }
 
+    /// How long a due compaction may take to happen. A leader that has just started waits for a
+    /// whole retention period.
+    fn age_limit(&self) -> Duration {
+        let longest_wait = match self {
+            Self::Periodic(periodic) => periodic.period,
+            Self::Revisions { .. } => REVISIONS_INTERVAL,
+        };
+        longest_wait.saturating_mul(2).max(AGE_LIMIT_MIN)
+    }
+
     /// Records the revision of the store at the beginning of an interval.
     fn sample(&mut self, revision: i64) {
         if let Self::Periodic(periodic) = self {
@@ -124,30 +136,56 @@ impl Schedule {
     }
 }
 
+/// Whether the store's history is being compacted. Every member judges that by its own store, so
+/// that a leader without automatic compaction shows too. `due` is the revision that this member
+/// would compact, and `before` and `after` are the compacted revision around one interval.
+fn keeps_up(due: Option<i64>, before: i64, after: i64) -> bool {
+    after > before || due.is_none_or(|due| after >= due)
+}
+
 impl Server {
     /// Compacts according to `retention` while this member leads. Never returns.
     pub async fn compact_automatically(self, retention: Retention) {
+        self.compact_and_report(retention, |_| ()).await;
+    }
+
+    /// Like [`Self::compact_automatically`], and calls `succeeded` after each interval in which
+    /// compaction keeps up. The argument is the time within which it should do so again.
+    pub(crate) async fn compact_and_report(
+        self,
+        retention: Retention,
+        succeeded: impl Fn(Duration),
+    ) {
         let mut schedule = Schedule::new(retention);
-        let began = Instant::now();
+        let compacted = || self.handle().figures().summary().compacted_revision;
+        let (began, mut is_failure_logged) = (Instant::now(), false);
+        succeeded(schedule.age_limit());
         loop {
+            let before = compacted();
             schedule.sample(self.revision());
             tokio::time::sleep(schedule.interval()).await;
-            let Some(revision) = schedule.due(began.elapsed(), self.revision()) else {
-                continue;
-            };
-            if !self.handle().status().leader_confirmed {
-                continue;
-            }
-            let request = CompactionRequest { revision };
-            match self.compact(&Caller::member(), request, false).await {
-                Ok(_) => info!(revision, "compacted automatically"),
-                Err(Error::Kv(kv::Error::Compacted)) => {}
-                Err(error) => {
-                    warn!(revision, ?error, "automatic compaction failed; retrying");
-                    continue;
+            let due = schedule.due(began.elapsed(), self.revision());
+            if let Some(revision) = due.filter(|_| self.handle().status().leader_confirmed) {
+                let request = CompactionRequest { revision };
+                match self.compact(&Caller::member(), request, false).await {
+                    Ok(_) => {
+                        info!(revision, "compacted automatically");
+                        is_failure_logged = false;
+                        schedule.done(began.elapsed(), revision);
+                    }
+                    Err(Error::Kv(kv::Error::Compacted)) => {
+                        schedule.done(began.elapsed(), revision);
+                    }
+                    Err(error) => {
+                        if !std::mem::replace(&mut is_failure_logged, true) {
+                            warn!(revision, ?error, "automatic compaction failed; retrying");
+                        }
+                    }
                 }
             }
-            schedule.done(began.elapsed(), revision);
+            if keeps_up(due, before, compacted()) {
+                succeeded(schedule.age_limit());
+            }
         }
     }
 }
@@ -222,5 +260,17 @@ mod tests {
         }
         assert_eq!(first_due, Some(Duration::from_hours(1)));
         assert_eq!(schedule.due(now, 3), Some(3), "the compaction stays due until it succeeds");
+    }
+
+    #[test]
+    fn compaction_falls_behind_only_while_a_due_revision_stays_and_nothing_is_compacted() {
+        for (due, before, after, expected, case) in [
+            (None, 3, 3, true, "nothing is due"),
+            (Some(9), 9, 9, true, "the leader has compacted an idle store"),
+            (Some(9), 3, 7, true, "the leader compacts at its own times"),
+            (Some(9), 7, 7, false, "nobody compacts"),
+        ] {
+            assert_eq!(keeps_up(due, before, after), expected, "{case}");
+        }
     }
 }

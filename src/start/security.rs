@@ -104,6 +104,12 @@ impl Security {
         Ok(Self { clients, peers, client: PeerClient { dialer, secret } })
     }
 
+    /// The ports with TLS, each with its name in metrics and advice.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (&'static str, &tls::Port)> {
+        let ports = [("client", &self.clients), ("peer", &self.peers)];
+        ports.into_iter().filter_map(|(name, port)| Some((name, port.as_ref()?)))
+    }
+
     /// Adds the certificates and the secret to the settings of the transport.
     pub(crate) fn apply(&self, settings: &mut transport::Config) {
         settings.dialer = self.client.dialer.clone();

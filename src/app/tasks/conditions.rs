@@ -1,18 +1,28 @@
-//! Polls two things for the console, because no event announces their changes: the member's
-//! conditions (such as free disk space), and the time at which the store reached each revision.
+//! Polls what no event announces: the member's conditions, such as an overdue task, and the time at
+//! which the store reached each revision.
+//!
+//! This task also logs a hung disk, because the driver may be the thread that hangs.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
 
 use crate::handlers::Server;
-use crate::node::clock;
 use crate::node::status::conditions::Conditions;
+use crate::node::{Status, clock};
 use crate::os::timer::sleep_aligned;
 use crate::start::security::Security;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::condition_log::{ConditionLog, Line};
+use crate::telemetry::metrics::{ArchiveReport, Metrics, Task, TaskMetrics};
 use crate::transport::PeerCalls;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the TLS files on disk may differ from those in use. A renewal replaces several files,
+/// which do not fit each other meanwhile.
+const TLS_RELOAD_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn record(
     server: Server,
@@ -21,25 +31,98 @@ pub(crate) async fn record(
     calls: Arc<OnceLock<PeerCalls>>,
 ) {
     let handle = server.handle();
+    let (mut logs, mut verified_ms) = (Logs::default(), None);
     loop {
+        let (status, now) = (handle.status(), Instant::now());
         // Record no times while the member catches up: old revisions would get the current time.
-        if handle.status().applied_at_start {
+        if status.applied_at_start {
             let revision = handle.figures().revision();
             server.revision_times().note(clock::unix_ms(), revision);
         }
-        let certificates = [("client", &security.clients), ("peer", &security.peers)]
-            .into_iter()
-            .filter_map(|(name, port)| Some((name.to_owned(), port.as_ref()?.expires_s()?)))
-            .collect();
-        handle.conditions().certificates = certificates;
-        handle.conditions().expire(clock::unix_ms());
-        handle.conditions().disk_damaged = metrics.disk_damages.get() > 0;
+        if let Some(confirmed_at) = security.ports().map(|(_, port)| port.confirmed_at()).min() {
+            metrics.tasks.succeeded_ago(Task::TlsReload, now - confirmed_at, TLS_RELOAD_LIMIT);
+        }
         let archive = metrics.archive.report().map(|mut report| {
             report.error = report.error.as_ref().map(Conditions::excerpt);
             report
         });
-        handle.conditions().archive = archive;
-        handle.conditions().snapshot_bytes = calls.get().map_or(0, PeerCalls::snapshot_bytes);
+        if let Some(archive) = &archive {
+            let is_new = verified_ms.replace(archive.verified_ms) != Some(archive.verified_ms);
+            // Only a leader verifies the archive, so any other member has nothing to do.
+            if is_new || !status.leader_confirmed {
+                metrics.tasks.succeeded(Task::ArchiveVerification, verification_limit(archive));
+            }
+        }
+        logs.obstacles(&status, now);
+        let overdue_tasks = logs.overdue_tasks(&metrics.tasks, now);
+        let snapshot_bytes = calls.get().map_or(0, PeerCalls::snapshot_bytes);
+        {
+            let mut conditions = handle.conditions();
+            note_expiries(&mut conditions, &security);
+            conditions.expire(clock::unix_ms());
+            conditions.disk_damaged = metrics.disk_damages.get() > 0;
+            conditions.overdue_tasks = overdue_tasks;
+            conditions.archive = archive;
+            conditions.snapshot_bytes = snapshot_bytes;
+        }
         sleep_aligned(INTERVAL).await;
+    }
+}
+
+fn note_expiries(conditions: &mut Conditions, security: &Security) {
+    let expiries = security.ports().filter_map(|(name, port)| Some((name, port.expires_s()?)));
+    conditions.certificates = expiries.map(|(name, at_s)| (name.to_owned(), at_s)).collect();
+}
+
+/// Two verification intervals, plus the time by which uploads may lag. A new leader waits for part
+/// of that time before it verifies.
+fn verification_limit(archive: &ArchiveReport) -> Duration {
+    Duration::from_millis(2 * archive.verify_interval_ms + archive.lag_limit_ms())
+}
+
+/// What was logged about each condition.
+#[derive(Default)]
+struct Logs {
+    disk_hung: ConditionLog,
+    commit_stalled: ConditionLog,
+    tasks: BTreeMap<Task, ConditionLog>,
+}
+
+impl Logs {
+    fn obstacles(&mut self, status: &Status, now: Instant) {
+        match self.disk_hung.observe(status.disk_hung, now) {
+            Some(Line::Holds) => warn!(
+                "the disk takes no writes, so this member is not ready and counts in no quorum: \
+                 check whether its volume is frozen, full, detached or read-only"
+            ),
+            Some(Line::Ended) => info!("the disk takes writes again"),
+            None => {}
+        }
+        match self.commit_stalled.observe(status.commit_stalled, now) {
+            Some(Line::Holds) => warn!(
+                "nothing is committed although there is a leader, so this member is not ready: \
+                 run `raft-node doctor`"
+            ),
+            Some(Line::Ended) if status.leader.is_some() => info!("entries are committed again"),
+            Some(Line::Ended) | None => {}
+        }
+    }
+
+    /// Judges and logs all tasks. Returns the value for [`Conditions::overdue_tasks`].
+    fn overdue_tasks(&mut self, tasks: &TaskMetrics, now: Instant) -> BTreeMap<String, u64> {
+        let judge = |task: Task| {
+            let age_s = tasks.judge(task, now).map(|age| age.as_secs());
+            let line = self.tasks.entry(task).or_default().observe(age_s.is_some(), now);
+            let task = task.name();
+            match line {
+                Some(Line::Holds) => {
+                    warn!(task, age_s, "a periodic task is overdue: run `raft-node doctor`");
+                }
+                Some(Line::Ended) => info!(task, "a periodic task is no longer overdue"),
+                None => {}
+            }
+            Some((task.to_owned(), age_s?))
+        };
+        Task::ALL.into_iter().filter_map(judge).collect()
     }
 }

@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::os::sync::RwLockExt;
+use crate::os::sync::{MutexExt, RwLockExt};
 
 use super::certificate::Certificate;
 use super::files::{self, Contents, Fault, Faults, Material};
@@ -30,6 +31,7 @@ struct Inner {
     self_signed: Option<SelfSigned>,
     role: Role,
     current: RwLock<Arc<Loaded>>,
+    confirmed_at: Mutex<Instant>,
 }
 
 /// The content of the files as they were last loaded.
@@ -112,7 +114,8 @@ impl Port {
         let loaded = Loaded::load(settings, options, role, &contents, files::now_s())?;
         let current = RwLock::new(Arc::new(loaded));
         let (settings, options) = (settings.clone(), options.clone());
-        let inner = Arc::new(Inner { settings, options, self_signed, role, current });
+        let confirmed_at = Mutex::new(Instant::now());
+        let inner = Arc::new(Inner { settings, options, self_signed, role, current, confirmed_at });
         let port = Arc::downgrade(&inner);
         Ok((Self(inner), Watcher { port, served: contents, found: None, reported: None }))
     }
@@ -120,6 +123,11 @@ impl Port {
     /// The earliest expiry time of the current certificates, in seconds since 1970.
     pub fn expires_s(&self) -> Option<i64> {
         Some(self.0.current().material.validity.1)
+    }
+
+    /// When the files on disk were last seen to be those in use.
+    pub(crate) fn confirmed_at(&self) -> Instant {
+        *self.0.confirmed_at.locked()
     }
 
     /// Returns a fault if the current certificate is not valid yet. Clients and peers refuse the
@@ -220,6 +228,7 @@ impl Watcher {
         let inner = self.port.upgrade()?;
         let found = files::read(&inner.settings, &inner.options, inner.self_signed.as_ref());
         if found.as_ref().is_ok_and(|found| *found == self.served) {
+            *inner.confirmed_at.locked() = Instant::now();
             self.found = None;
             self.reported = None;
             return None;

@@ -441,3 +441,19 @@ async fn tls_port_opens_even_if_its_certificate_is_not_valid_yet() {
     assert!(watcher.look().is_none());
     assert_eq!(watcher.look(), Some(Ok(())));
 }
+
+#[test]
+fn tls_files_count_as_reloaded_only_while_those_on_disk_are_in_use() {
+    let fixture = Fixture::new();
+    let (port, mut watcher) = fixture.open(Role::Clients);
+    let mut is_confirmed = || {
+        let before = port.confirmed_at();
+        (0..3).for_each(|_| drop(watcher.look()));
+        port.confirmed_at() > before
+    };
+    assert!(is_confirmed());
+    fs::write(&fixture.settings.cert_file, "broken").expect("write");
+    assert!(!is_confirmed());
+    fixture.authority.issue("own", &["127.0.0.1"]).write(fixture.path(), "own");
+    assert!(is_confirmed());
+}

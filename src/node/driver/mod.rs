@@ -24,12 +24,12 @@ use crate::os::timer::DeadlineTimer;
 use crate::raft::{Index, Message, NodeId, Role, SoftState};
 use crate::storage::Disk;
 use crate::telemetry::condition_log::{ConditionLog, Line, REPEAT_INTERVAL};
-use crate::telemetry::metrics::{Metrics, mirror};
+use crate::telemetry::metrics::{Metrics, Task, mirror};
 
 use super::client::large_writes::LargeWrites;
 use super::client::reply::{ProposalReply, Reply, ReplyChannels};
 use super::clock::{Ticker, Watchdog};
-use super::engine::Engine;
+use super::engine::{DueSnapshot, Engine};
 use super::event::{Effect, Event, PeerTable};
 use super::status::entry_times::EntryTimes;
 use super::status::leader_changes::LeaderChanges;
@@ -155,6 +155,8 @@ pub struct Driver<S, D: Disk> {
     disk_space: DiskSpace,
     /// Whether disk space is low, as last reported to the engine.
     disk_space_short: bool,
+    /// The last index of the snapshot that a due one is to replace, as last recorded.
+    snapshot_due_after: Option<Index>,
     match_indexes: MatchIndexes,
 }
 
@@ -186,6 +188,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             confirm_ticks,
             disk_space,
             disk_space_short: false,
+            snapshot_due_after: None,
             match_indexes: MatchIndexes::default(),
         }
     }
@@ -282,6 +285,11 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let short = self.disk_space.is_short();
         if std::mem::replace(&mut self.disk_space_short, short) != short {
             self.engine.handle(Event::DiskSpaceShort(short));
+        }
+        let due = self.engine.due_snapshot();
+        let due_after = due.map(|due| due.after);
+        if std::mem::replace(&mut self.snapshot_due_after, due_after) != due_after {
+            self.metrics.tasks.succeeded(Task::Snapshot, due.map_or(Duration::MAX, time_limit));
         }
         self.update_figures();
     }
@@ -457,6 +465,11 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             self.reporter.tick(seen.term, now);
         }
     }
+}
+
+/// How long a snapshot may take before it is overdue: a minute, and a second for each MiB.
+fn time_limit(snapshot: DueSnapshot) -> Duration {
+    Duration::from_mins(1) + Duration::from_secs(snapshot.data_bytes >> 20)
 }
 
 const TICKS_PER_HEARTBEAT: u32 = 10;

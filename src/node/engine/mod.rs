@@ -49,6 +49,7 @@ use membership::MembershipWork;
 use pacer::Pacer;
 use participation::Gate;
 use reads::ReadWaiter;
+pub(crate) use snapshots::DueSnapshot;
 use snapshots::SnapshotWork;
 use stalls::Stalls;
 

@@ -42,6 +42,14 @@ const UNNEEDED_PART: usize = 32;
 /// Maximum number of doublings of the retry delay, which starts from an election timeout.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
+/// A snapshot that is being written, or that is waiting for its retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DueSnapshot {
+    /// The last index of the snapshot to be replaced.
+    pub(crate) after: Index,
+    pub(crate) data_bytes: u64,
+}
+
 impl SnapshotWork {
     /// Whether a snapshot may become due merely because time passes: after a failed snapshot, or
     /// while disk space is short.
@@ -68,6 +76,13 @@ impl<T: Replies> Engine<T> {
     /// The size of the log since the latest snapshot, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.snapshots.log_bytes
+    }
+
+    /// The snapshot that this member has yet to complete, if any.
+    pub(crate) fn due_snapshot(&self) -> Option<DueSnapshot> {
+        let SnapshotWork { saving, failures, latest, data_bytes, .. } = self.snapshots;
+        let is_due = saving.is_some() || (failures > 0 && self.is_snapshot_due());
+        is_due.then(|| DueSnapshot { after: latest, data_bytes: data_bytes.unwrap_or(0) })
     }
 
     /// Handles the Raft core's request to send `peer` a snapshot. A replica must wait in a queue,
@@ -121,9 +136,13 @@ impl<T: Replies> Engine<T> {
     pub(super) fn set_data_bytes(&mut self, data_bytes: u64) {
         self.snapshots.data_bytes = Some(data_bytes);
         self.shrink_log();
-        if self.snapshots.log_bytes > self.enough_log_bytes() {
+        if self.is_snapshot_due() {
             self.save_snapshot();
         }
+    }
+
+    fn is_snapshot_due(&self) -> bool {
+        self.snapshots.log_bytes > self.enough_log_bytes()
     }
 
     /// The size of the log at which a snapshot is due. It also limits the log kept in memory.
@@ -176,8 +195,7 @@ impl<T: Replies> Engine<T> {
     pub(super) fn tick_snapshots(&mut self) {
         self.serve_next_replica();
         self.shrink_log();
-        let due = self.snapshots.log_bytes > self.enough_log_bytes();
-        if self.snapshots.is_retrying() && due {
+        if self.snapshots.is_retrying() && self.is_snapshot_due() {
             self.save_snapshot();
         }
     }

@@ -45,6 +45,8 @@ pub struct Conditions {
     pub(crate) certificates: BTreeMap<String, i64>,
     /// Why the last scheduled backup failed, until one succeeds.
     pub(crate) backup_error: Option<String>,
+    /// The overdue periodic tasks by name, each with the age of its last success in seconds.
+    pub(crate) overdue_tasks: BTreeMap<String, u64>,
     pub(crate) archive: Option<ArchiveReport>,
     /// The peers that were last seen with data of another history, each with the id of its process.
     pub(crate) fenced_peers: BTreeMap<u64, u64>,

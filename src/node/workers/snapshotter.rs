@@ -20,6 +20,7 @@ use crate::node::client::reply::ReplyChannels;
 use crate::node::event::Event;
 use crate::raft::SnapshotMeta;
 use crate::storage::{self, Disk, SnapshotStore, SnapshotWriter};
+use crate::telemetry::condition_log::{ConditionLog, Line};
 use crate::telemetry::metrics::Metrics;
 
 use super::throttle::{Demand, STEP_BYTES, Throttle, Urgency};
@@ -94,7 +95,7 @@ impl<D: Disk> Snapshotter<D> {
     /// Runs until the senders of `jobs` are dropped. A failed snapshot is reported but is not
     /// fatal: the log still holds everything, and the disk may have free space again later.
     pub fn run(self, jobs: &Receiver<Job>) {
-        let mut is_urgent = false;
+        let (mut is_urgent, mut failures) = (false, ConditionLog::default());
         while let Ok(job) = jobs.recv() {
             let (meta, began) = (job.meta.clone(), Instant::now());
             let written = self.write(job, is_urgent);
@@ -116,8 +117,10 @@ impl<D: Disk> Snapshotter<D> {
                     self.persister.send(persister::Job::Release(meta)).is_ok()
                 }
                 Err(error) => {
-                    let last_index = meta.last.index.0;
-                    warn!(last_index, %error, "could not write a snapshot to disk; will retry");
+                    if failures.observe(true, Instant::now()) == Some(Line::Holds) {
+                        let last_index = meta.last.index.0;
+                        warn!(last_index, %error, "could not write a snapshot to disk; will retry");
+                    }
                     self.done.blocking_send(Event::SnapshotFailed).is_ok()
                 }
             };

@@ -36,6 +36,14 @@ pub struct ArchiveReport {
     pub verify_interval_ms: u64,
 }
 
+impl ArchiveReport {
+    /// The lag from which uploads are overdue.
+    pub(crate) fn lag_limit_ms(&self) -> u64 {
+        const INTERVALS: u64 = 24;
+        self.interval_ms.saturating_mul(INTERVALS)
+    }
+}
+
 /// The name, the help text and the value of a gauge.
 type Figure = (&'static str, &'static str, fn(&ArchiveReport) -> f64);
 

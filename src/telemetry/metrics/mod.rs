@@ -16,6 +16,7 @@ mod peers;
 mod process;
 mod rpc;
 mod store;
+mod tasks;
 mod text;
 mod traces;
 mod watches;
@@ -45,6 +46,7 @@ pub use leases::LeaseMetrics;
 pub use peers::{PeerTraffic, Peers};
 pub use rpc::{RpcCall, RpcKind, RpcName, Rpcs};
 pub use store::StoreMetrics;
+pub(crate) use tasks::{Task, TaskMetrics};
 pub use text::Format;
 pub use traces::TraceMetrics;
 pub use watches::WatchMetrics;
@@ -195,6 +197,7 @@ pub struct Metrics {
     pub(crate) client_traffic: Arc<ClientTraffic>,
     pub(crate) health_checks: HealthChecks,
     pub(crate) delays: DelayMetrics,
+    pub(crate) tasks: TaskMetrics,
     /// The traffic with each peer, as of the scrape.
     pub peer_traffic: Arc<Peers>,
     /// The watch metrics, updated at each scrape.
@@ -317,6 +320,7 @@ impl Metrics {
             client_traffic: Arc::default(),
             health_checks: HealthChecks::default(),
             delays: DelayMetrics::default(),
+            tasks: TaskMetrics::default(),
             watches: WatchMetrics::default(),
             store: StoreMetrics::default(),
             leases: LeaseMetrics::default(),
@@ -368,6 +372,7 @@ impl Metrics {
         self.client_traffic.register(&mut self.registry);
         self.health_checks.register(&mut self.registry);
         self.delays.register(&mut self.registry);
+        self.tasks.register(&mut self.registry);
         self.watches.register(&mut self.registry);
         self.store.register(&mut self.registry);
         self.leases.register(&mut self.registry);

@@ -372,12 +372,46 @@ pub(super) const CERTIFICATE: Card = Card {
 pub(super) const BACKUP: Card = Card {
     kind: "backup",
     severity: Severity::Warning,
-    title: "A scheduled backup has failed",
+    title: "Scheduled backups fail or are overdue",
     effect: "No change in service, but that member's newest backup gets older.",
-    remedy: "Check that RAFT_BACKUP_DIR is mounted, writable and not full. The member tries again \
-             within a minute. Save a backup by hand meanwhile.",
+    remedy: "Check that RAFT_BACKUP_DIR is mounted, writable and not full, and that its volume \
+             does not hang. The member tries again within a minute. Save a backup by hand \
+             meanwhile.",
     command: None,
     manual: "docs/runbooks.md#raftbackupsfail",
+};
+
+pub(super) const COMPACTION: Card = Card {
+    kind: "compaction",
+    severity: Severity::Warning,
+    title: "Automatic compaction is overdue",
+    effect: "No change in service yet, but old versions fill the quota.",
+    remedy: "Only the leader compacts, so give every voter the same \
+             RAFT_AUTO_COMPACTION_RETENTION. If they have it, the leader's log has the cause.",
+    command: None,
+    manual: "docs/runbooks.md#rafttaskoverdue",
+};
+
+pub(super) const SNAPSHOT: Card = Card {
+    kind: "snapshot",
+    severity: Severity::Warning,
+    title: "A snapshot is overdue",
+    effect: "No change in service yet, but that member's log grows until its disk is full.",
+    remedy: "Check the free space and the speed of that member's disk. If the snapshot fails, the \
+             member's log has the cause.",
+    command: None,
+    manual: "docs/runbooks.md#rafttaskoverdue",
+};
+
+pub(super) const TLS_RELOAD: Card = Card {
+    kind: "tls-reload",
+    severity: Severity::Warning,
+    title: "TLS files cannot be reloaded",
+    effect: "No change in service yet, because the old files stay in use. A restart may fail.",
+    remedy: "Correct the file that the member's log names after `new TLS files are not used`. \
+             Without such a line, check whether the volume of the files hangs.",
+    command: None,
+    manual: "docs/runbooks.md#rafttaskoverdue",
 };
 
 pub(super) const VERSIONS: Card = Card {

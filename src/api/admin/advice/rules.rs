@@ -9,7 +9,7 @@ use crate::handlers::{ClusterView, MemberView};
 use crate::kv::{Alarm, AlarmKind};
 use crate::node::MemberReport;
 use crate::raft::NodeId;
-use crate::telemetry::metrics::ArchiveReport;
+use crate::telemetry::metrics::{ArchiveReport, Task};
 
 use super::cards::{self, Card};
 use super::{Advice, Finding};
@@ -19,7 +19,6 @@ const QUOTA_PERCENT: u64 = 80;
 /// the same memory limit differ slightly, because members report at different times.
 const EQUAL_QUOTA_PERCENT: u64 = 95;
 const CERTIFICATE_DAYS: i64 = 14;
-const ARCHIVE_INTERVALS: u64 = 24;
 const DAY_S: i64 = 86_400;
 /// The free disk space that the log needs, in addition to the space for a snapshot.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -92,6 +91,7 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
         advisor.disk(view, report);
         advisor.upkeep(view.member.id.get(), report);
         advisor.archive(view, report);
+        advisor.tasks(view.member.id.get(), report);
     }
     advisor.advice.sort_by_key(|advice| advice.severity);
     advisor.advice
@@ -326,6 +326,21 @@ impl Advisor<'_> {
         }
     }
 
+    fn tasks(&mut self, id: u64, report: &MemberReport) {
+        for task in Task::ALL {
+            let Some(age_s) = report.conditions.overdue_tasks.get(task.name()) else { continue };
+            let (card, lack) = match task {
+                Task::Backup => (&cards::BACKUP, "completed no backup"),
+                Task::ArchiveVerification => (&cards::ARCHIVE, "not verified the archive"),
+                Task::Compaction => (&cards::COMPACTION, "seen no compaction"),
+                Task::Snapshot => (&cards::SNAPSHOT, "not completed a due snapshot"),
+                Task::TlsReload => (&cards::TLS_RELOAD, "been unable to load its TLS files"),
+            };
+            let age = whole_seconds(Duration::from_secs(*age_s));
+            self.find(card, id, &format!("has {lack} for {age}"));
+        }
+    }
+
     fn archive(&mut self, view: &MemberView, report: &MemberReport) {
         let Some(archive) = &report.conditions.archive else { return };
         let (id, lag_s) = (view.member.id.get(), archive.lag_ms / 1000);
@@ -351,7 +366,7 @@ impl Advisor<'_> {
 }
 
 fn is_overdue(archive: &ArchiveReport) -> bool {
-    archive.lag_ms > archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS)
+    archive.lag_ms > archive.lag_limit_ms()
 }
 
 /// How a member went away and when, as a sentence without its subject.

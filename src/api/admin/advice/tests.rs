@@ -9,7 +9,7 @@ use crate::node::replica_lag::ReplicaLag;
 use crate::node::status::conditions::Conditions;
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
-use crate::telemetry::metrics::ArchiveReport;
+use crate::telemetry::metrics::{ArchiveReport, Task};
 
 use super::members::health_of_all;
 use super::rules::{Observations, advise};
@@ -339,4 +339,14 @@ fn advice_suggests_repairs_only_if_starting_the_stopped_members_is_not_enough() 
         let is_repair = ["network", "force", "RAFT_"].iter().any(|word| card.remedy.contains(word));
         assert_eq!((&card.kind[..], is_repair), (kind, suggests_repairs), "{peers:?}");
     }
+}
+
+#[test]
+fn each_overdue_task_has_advice_and_a_task_of_a_later_release_has_none() {
+    let overdue = |name: &str| {
+        with_report(|report| report.conditions.overdue_tasks = [(name.to_owned(), 90)].into())
+    };
+    let kinds = Task::ALL.map(|task| overdue(task.name()));
+    assert_eq!(kinds, ["backup", "archive", "compaction", "snapshot", "tls-reload"]);
+    assert_eq!(overdue("unknown"), "");
 }

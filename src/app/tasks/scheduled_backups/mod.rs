@@ -9,7 +9,7 @@
 //! A backup must not harm the member. Under client load, the backup is written in small pieces with
 //! pauses, so that the log can use the disk. If the backup shares a file system with the data
 //! directory, it leaves enough free space for the data. A failed backup is counted, logged and
-//! retried.
+//! retried. A backup that hangs shows by the age of the last success.
 
 mod file;
 
@@ -29,7 +29,8 @@ use crate::node::Status;
 use crate::node::status::conditions::Conditions;
 use crate::node::workers::throttle::{STEP_BYTES, Throttle};
 use crate::os::threads::off_loop;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::condition_log::{ConditionLog, Line};
+use crate::telemetry::metrics::{Metrics, Task};
 
 use file::{Ahead, Error, Names, Writing};
 
@@ -40,6 +41,12 @@ const EMPTY_REVISION: i64 = 1;
 const POLL_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// Members that missed a scheduled backup make up for it one after another, at most this far apart.
 const CATCH_UP_INTERVAL_MAX: Duration = Duration::from_mins(1);
+/// Backups are overdue after two intervals, but no sooner than this, because one backup may take
+/// longer than a very short interval.
+const AGE_LIMIT_MIN: Duration = Duration::from_secs(10);
+/// The most time for a backup that is due at the start. A long interval must not delay the verdict,
+/// or a member that restarts more often would never get one.
+const FIRST_BACKUP_WITHIN: Duration = Duration::from_hours(1);
 
 /// One member's backup schedule. The member has one *turn* (scheduled backup time) per interval.
 /// The turn's offset within the interval depends on the member's index.
@@ -114,11 +121,18 @@ impl Backups {
     /// Writes a backup at each of this member's scheduled times, until the member stops.
     async fn run(self) {
         self.metrics.backups.interval_seconds.set(self.interval().as_secs_f64());
+        let (tasks, age_limit) = (&self.metrics.tasks, (2 * self.interval()).max(AGE_LIMIT_MIN));
+        tasks.succeeded(Task::Backup, age_limit.min(FIRST_BACKUP_WITHIN));
         let mut last_ms = self.latest().await;
+        let age = last_ms.map(|last_ms| Duration::from_millis(now_ms().saturating_sub(last_ms)));
+        if let Some(age) = age.filter(|age| *age < self.interval()) {
+            tasks.succeeded_ago(Task::Backup, age, age_limit);
+        }
+        let mut failures = ConditionLog::default();
         let began = Instant::now();
         let Some(revision) = self.first_revision().await else { return };
         while let Err(error) = self.keep_ahead(revision).await {
-            self.failed(&error).await;
+            self.failed(&error, &mut failures).await;
         }
         loop {
             let (now_ms, turns) = (now_ms(), self.turns());
@@ -130,8 +144,11 @@ impl Backups {
                 continue;
             }
             match self.write(now_ms).await {
-                Ok(()) => last_ms = Some(now_ms),
-                Err(error) => self.failed(&error).await,
+                Ok(()) => {
+                    tasks.succeeded(Task::Backup, age_limit);
+                    last_ms = Some(now_ms);
+                }
+                Err(error) => self.failed(&error, &mut failures).await,
             }
         }
     }
@@ -141,11 +158,13 @@ impl Backups {
     }
 
     /// Reports a failure, and waits for the next attempt.
-    async fn failed(&self, error: &Error) {
+    async fn failed(&self, error: &Error, log: &mut ConditionLog) {
         self.metrics.backups.failures.inc();
         self.server.handle().conditions().backup_error = Some(Conditions::excerpt(error));
-        let dir = self.settings.dir.display();
-        warn!(%dir, why = %error, "the scheduled backup failed: no backup was written; retrying");
+        if log.observe(true, Instant::now().into_std()) == Some(Line::Holds) {
+            let (dir, why) = (self.settings.dir.display(), error);
+            warn!(%dir, %why, "the scheduled backup failed: no backup was written; retrying");
+        }
         sleep(self.interval().min(POLL_INTERVAL_MAX)).await;
     }
 
