@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use crate::handlers;
 use crate::kv;
-use crate::net::tls;
 use crate::node::Handle;
 use crate::start::security::Security;
 use crate::telemetry::metrics::{self, Metrics};
@@ -90,9 +89,10 @@ fn note_conditions(
     for (name, kind) in [("NOSPACE", kv::AlarmKind::NoSpace), ("CORRUPT", kv::AlarmKind::Corrupt)] {
         metrics.set_alarms(name, alarms.iter().filter(|alarm| alarm.kind == kind).count());
     }
-    for (name, port) in [("client", &security.clients), ("peer", &security.peers)] {
-        if let Some(expires_s) = port.as_ref().and_then(tls::Port::expires_s) {
+    for (name, port) in security.ports() {
+        if let Some(expires_s) = port.expires_s() {
             metrics.set_certificate_expiry(name, expires_s);
         }
+        metrics.set_crl_expiry(name, port.revocations_expire_s());
     }
 }

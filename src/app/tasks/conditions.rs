@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use crate::handlers::Server;
+use crate::net::tls::Port;
 use crate::node::status::conditions::Conditions;
 use crate::node::{Status, clock};
 use crate::os::timer::sleep_aligned;
@@ -70,8 +71,13 @@ pub(crate) async fn record(
 }
 
 fn note_expiries(conditions: &mut Conditions, security: &Security) {
-    let expiries = security.ports().filter_map(|(name, port)| Some((name, port.expires_s()?)));
-    conditions.certificates = expiries.map(|(name, at_s)| (name.to_owned(), at_s)).collect();
+    fn by_port<T>(security: &Security, of: impl Fn(&Port) -> Option<T>) -> BTreeMap<String, T> {
+        security.ports().filter_map(|(name, port)| Some((name.to_owned(), of(port)?))).collect()
+    }
+    let expiring_ca = |port: &Port| port.expiring_ca().as_ref().map(Conditions::excerpt);
+    conditions.certificates = by_port(security, Port::expires_s);
+    conditions.expiring_cas = by_port(security, expiring_ca);
+    conditions.revocation_lists = by_port(security, Port::revocations_expire_s);
 }
 
 /// Two verification intervals, plus the time by which uploads may lag. A new leader waits for part

@@ -15,7 +15,8 @@ use super::algorithms::provider_with;
 use super::certificate::{Certificate, MEMBER_DOMAIN};
 use super::keys::{self, PublicKey};
 use super::self_signed::SelfSigned;
-use super::settings::{Options, PeerIdentity, Settings};
+use super::settings::{ClientAuth, Options, PeerIdentity, Settings};
+use super::verify::expiry::Expiry;
 use super::verify::trust::Trust;
 use super::verify::x509;
 
@@ -77,8 +78,19 @@ pub(super) struct Material {
     /// The period in which the certificates for incoming and for outgoing connections are both
     /// valid, as inclusive Unix times in seconds.
     pub(super) validity: (i64, i64),
+    /// The first expiry that the files alone show to make new connections fail.
+    expiry: Option<Expiry>,
     /// Warnings: faults that lock out some clients, but leave the port serving.
     pub(super) warnings: Vec<Fault>,
+}
+
+impl Material {
+    /// The first expiry that makes new connections fail, which may be a CA's. A CA that signs only
+    /// the other side's certificates counts from its first use, since it may as well be retired.
+    pub(super) fn expiry(&self) -> Option<Expiry> {
+        let in_use = self.trust.as_ref().and_then(|trust| trust.expiry_in_use());
+        self.expiry.clone().into_iter().chain(in_use).min()
+    }
 }
 
 /// Reads and parses files. It collects all faults, so that the operator can correct them at once.
@@ -290,7 +302,12 @@ pub(super) fn parse(
     match pair.zip(client_pair) {
         Some((pair, client_pair)) if faults.is_empty() => {
             let provider = provider_with(options);
-            Ok(Material { pair, client_pair, provider, trust, validity, warnings })
+            let trusted = trust.as_deref().map_or(&[][..], Trust::certificates);
+            let chains = [&pair, &client_pair].map(|own| Expiry::of_chain(&own.cert, trusted));
+            let verifies_callers = settings.client_auth != ClientAuth::None;
+            let callers = Expiry::of_ca_file(trusted).filter(|_| verifies_callers);
+            let expiry = chains.into_iter().chain([callers]).flatten().min();
+            Ok(Material { pair, client_pair, provider, trust, validity, expiry, warnings })
         }
         _ => Err(Faults(faults)),
     }

@@ -120,9 +120,20 @@ impl Port {
         Ok((Self(inner), Watcher { port, served: contents, found: None, reported: None }))
     }
 
-    /// The earliest expiry time of the current certificates, in seconds since 1970.
+    /// The first expiry of a certificate that this port needs, its CAs' included, in seconds since
+    /// 1970.
     pub fn expires_s(&self) -> Option<i64> {
-        Some(self.0.current().material.validity.1)
+        Some(self.0.current().material.expiry()?.at_s)
+    }
+
+    /// The subject of the certificate that ends at [`Self::expires_s`], if that is a CA's.
+    pub(crate) fn expiring_ca(&self) -> Option<String> {
+        self.0.current().material.expiry()?.ca
+    }
+
+    /// When the first revocation list expires, in seconds since 1970.
+    pub(crate) fn revocations_expire_s(&self) -> Option<i64> {
+        self.0.current().material.trust.as_ref()?.revocations_expire_s()
     }
 
     /// When the files on disk were last seen to be those in use.

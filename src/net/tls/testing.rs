@@ -28,7 +28,13 @@ pub struct Pair {
 impl Authority {
     /// A CA with this name.
     pub fn new(name: &str) -> Self {
+        Self::until(name, 4096)
+    }
+
+    /// A CA that is valid until the start of `year`.
+    pub fn until(name: &str, year: i32) -> Self {
         let mut params = CertificateParams::default();
+        params.not_after = date_time_ymd(year, 1, 1);
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -67,6 +73,11 @@ impl Authority {
 
     /// A CRL that revokes these certificates, in PEM.
     pub fn revoke(&self, pairs: &[&Pair]) -> String {
+        self.revoke_until(pairs, 2100)
+    }
+
+    /// Like `revoke`, but the CRL expires at the start of `year`.
+    pub fn revoke_until(&self, pairs: &[&Pair], year: i32) -> String {
         let revoked = pairs.iter().map(|pair| RevokedCertParams {
             serial_number: pair.serial.clone(),
             revocation_time: date_time_ymd(2020, 1, 1),
@@ -75,7 +86,7 @@ impl Authority {
         });
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
-            next_update: date_time_ymd(2100, 1, 1),
+            next_update: date_time_ymd(year, 1, 1),
             crl_number: SerialNumber::from(1),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),

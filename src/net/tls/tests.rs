@@ -457,3 +457,32 @@ fn tls_files_count_as_reloaded_only_while_those_on_disk_are_in_use() {
     fixture.authority.issue("own", &["127.0.0.1"]).write(fixture.path(), "own");
     assert!(is_confirmed());
 }
+
+fn start_of(year: i32) -> i64 {
+    rcgen::date_time_ymd(year, 1, 1).unix_timestamp()
+}
+
+#[test]
+fn port_expires_with_the_ca_of_its_callers_only_if_it_verifies_callers() {
+    let mut fixture = Fixture::new();
+    write(fixture.path(), "ca.pem", &Authority::until("callers", 2090).pem);
+    for (client_auth, year, is_ca) in
+        [(ClientAuth::Required, 2090, true), (ClientAuth::None, 2100, false)]
+    {
+        fixture.settings.client_auth = client_auth;
+        let (port, _) = fixture.open(Role::Clients);
+        assert_eq!((port.expires_s(), port.expiring_ca().is_some()), (Some(start_of(year)), is_ca));
+    }
+}
+
+#[test]
+fn revocation_lists_expire_with_the_first_ca_that_has_no_newer_list() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.open(Role::Clients).0.revocations_expire_s(), None);
+    let (own, other) = (&fixture.authority, Authority::new("other"));
+    write(fixture.path(), "ca.pem", &(own.pem.clone() + &other.pem));
+    let lists = [(own, 2021), (own, 2080), (&other, 2070)];
+    let lists = lists.map(|(ca, year)| ca.revoke_until(&[], year)).concat();
+    fixture.settings.crl_file = Some(write(fixture.path(), "crl.pem", &lists));
+    assert_eq!(fixture.open(Role::Clients).0.revocations_expire_s(), Some(start_of(2070)));
+}

@@ -41,8 +41,12 @@ pub struct Conditions {
     /// The bytes received so far of an incoming snapshot.
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
-    /// When the certificate of each port expires, in seconds since 1970.
+    /// For each port, the first expiry of a certificate that it needs, in seconds since 1970.
     pub(crate) certificates: BTreeMap<String, i64>,
+    /// For each port whose first expiry is a CA's, the subject of that CA.
+    pub(crate) expiring_cas: BTreeMap<String, String>,
+    /// When the revocation lists of each port expire, in seconds since 1970.
+    pub(crate) revocation_lists: BTreeMap<String, i64>,
     /// Why the last scheduled backup failed, until one succeeds.
     pub(crate) backup_error: Option<String>,
     /// The overdue periodic tasks by name, each with the age of its last success in seconds.

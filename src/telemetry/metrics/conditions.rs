@@ -15,6 +15,7 @@ pub struct ConditionMetrics {
     pub(crate) disk_hung: Gauge,
     alarms: Family<Labels, Gauge>,
     certificates: Family<Labels, Gauge>,
+    revocation_lists: Family<Labels, Gauge>,
     lag_revisions: Family<Labels, Gauge>,
     lag_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
 }
@@ -29,8 +30,13 @@ impl ConditionMetrics {
         registry.register("raft_node_alarms", "Alarms of the cluster", self.alarms.clone());
         registry.register(
             "raft_node_certificate_expiry_timestamp_seconds",
-            "When the certificate of the port expires, in seconds since 1970",
+            "The first expiry among the port's certificates and their CAs, in seconds since 1970",
             self.certificates.clone(),
+        );
+        registry.register(
+            "raft_node_crl_expiry_timestamp_seconds",
+            "When the port's first revocation list expires, in seconds since 1970",
+            self.revocation_lists.clone(),
         );
         registry.register(
             "raft_node_replica_lag_revisions",
@@ -66,5 +72,15 @@ impl ConditionMetrics {
     /// Sets the expiry time of the certificate of `port`.
     pub fn set_certificate_expiry(&self, port: &'static str, since_1970_s: i64) {
         self.certificates.get_or_create(&vec![("port", port.to_owned())]).set(since_1970_s);
+    }
+
+    /// Sets the expiry time of the revocation lists of `port`. `None` removes the series.
+    pub(crate) fn set_crl_expiry(&self, port: &'static str, since_1970_s: Option<i64>) {
+        let labels = vec![("port", port.to_owned())];
+        if let Some(since_1970_s) = since_1970_s {
+            self.revocation_lists.get_or_create(&labels).set(since_1970_s);
+        } else {
+            self.revocation_lists.remove(&labels);
+        }
     }
 }

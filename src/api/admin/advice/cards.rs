@@ -361,9 +361,22 @@ pub(super) const CERTIFICATE: Card = Card {
     kind: "certificate",
     severity: Severity::Warning,
     title: "A certificate needs renewal",
-    effect: "Once the certificate has expired, new connections to its port fail, and the member \
-             does not start again.",
-    remedy: "Replace the files of the certificate and its key. The member reloads them without a \
+    effect: "Once a certificate or its CA has expired, new connections to its port fail, and a \
+             restarted member does not return.",
+    remedy: "Replace the files of the certificate and its key. If a CA expires, first add its \
+             successor to every member's CA file. The member reloads the files without a restart.",
+    command: None,
+    manual: "docs/runbooks.md#raftcertificateexpires",
+};
+
+pub(super) const CERTIFICATE_EXPIRED: Card = Card { severity: Severity::Critical, ..CERTIFICATE };
+
+pub(super) const REVOCATION_LIST: Card = Card {
+    kind: "revocation-list",
+    severity: Severity::Warning,
+    title: "A revocation list has expired",
+    effect: "The expired list still applies, but a certificate that was revoked since is accepted.",
+    remedy: "Replace the file with the CA's current list. The member reloads the file without a \
              restart.",
     command: None,
     manual: "docs/runbooks.md#raftcertificateexpires",

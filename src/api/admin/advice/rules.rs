@@ -89,6 +89,7 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
         advisor.history(view.member.id.get(), report);
         advisor.progress(view, report);
         advisor.disk(view, report);
+        advisor.expiries(view.member.id.get(), report);
         advisor.upkeep(view.member.id.get(), report);
         advisor.archive(view, report);
         advisor.tasks(view.member.id.get(), report);
@@ -112,6 +113,7 @@ impl Advisor<'_> {
 
     fn add(&mut self, card: &Card, member: u64, finding: Finding) {
         if let Some(known) = self.advice.iter_mut().find(|advice| advice.kind == card.kind) {
+            known.severity = known.severity.min(card.severity);
             known.findings.push(finding);
             return known.findings.truncate(FINDINGS_MAX);
         }
@@ -303,21 +305,32 @@ impl Advisor<'_> {
         }
     }
 
-    fn upkeep(&mut self, id: u64, report: &MemberReport) {
+    fn expiries(&mut self, id: u64, MemberReport { conditions, .. }: &MemberReport) {
         let now_s = (self.facts.now_ms / 1000).cast_signed();
-        for (port, expires_s) in &report.conditions.certificates {
-            let state = match expires_s.saturating_sub(now_s).div_euclid(DAY_S) {
-                ..0 => "has expired".to_owned(),
-                0 => "expires within a day".to_owned(),
-                days @ 1..CERTIFICATE_DAYS => format!("expires within {} days", days + 1),
+        for (port, expires_s) in &conditions.certificates {
+            let (card, state) = match expires_s.saturating_sub(now_s).div_euclid(DAY_S) {
+                ..0 => (&cards::CERTIFICATE_EXPIRED, "has expired".to_owned()),
+                0 => (&cards::CERTIFICATE, "expires within a day".to_owned()),
+                days @ 1..CERTIFICATE_DAYS => {
+                    (&cards::CERTIFICATE, format!("expires within {} days", days + 1))
+                }
                 _ => continue,
             };
-            self.find(
-                &cards::CERTIFICATE,
-                id,
-                &format!("has a certificate for its {port} port that {state}"),
-            );
+            let predicate = match conditions.expiring_cas.get(port) {
+                Some(ca) => format!("relies at its {port} port on the CA {ca:?}, which {state}"),
+                None => format!("has a certificate for its {port} port that {state}"),
+            };
+            self.find(card, id, &predicate);
         }
+        // Warn of a revocation list only once it has expired. Lists are often renewed just hours
+        // before their end, and an expired list still applies.
+        for (port, _) in conditions.revocation_lists.iter().filter(|(_, end_s)| **end_s < now_s) {
+            let predicate = format!("has a revocation list for its {port} port that has expired");
+            self.find(&cards::REVOCATION_LIST, id, &predicate);
+        }
+    }
+
+    fn upkeep(&mut self, id: u64, report: &MemberReport) {
         if let Some(error) = &report.conditions.backup_error {
             self.find(&cards::BACKUP, id, &format!("reports: {error}"));
         }

@@ -13,7 +13,7 @@ use crate::telemetry::metrics::{ArchiveReport, Task};
 
 use super::members::health_of_all;
 use super::rules::{Observations, advise};
-use super::{Advice, Health};
+use super::{Advice, Health, Severity};
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
@@ -349,4 +349,27 @@ fn each_overdue_task_has_advice_and_a_task_of_a_later_release_has_none() {
     let kinds = Task::ALL.map(|task| overdue(task.name()));
     assert_eq!(kinds, ["backup", "archive", "compaction", "snapshot", "tls-reload"]);
     assert_eq!(overdue("unknown"), "");
+}
+
+#[test]
+fn advice_names_an_expiring_ca_and_is_critical_once_any_certificate_has_expired() {
+    for (days, severity) in [(1, Severity::Warning), (-1, Severity::Critical)] {
+        let expires = |members: &mut [MemberView]| {
+            conditions(&mut members[0]).certificates = [("peer".to_owned(), 86_400)].into();
+            let second = conditions(&mut members[1]);
+            second.certificates = [("peer".to_owned(), days * 86_400)].into();
+            second.expiring_cas = [("peer".to_owned(), "CN=root".to_owned())].into();
+        };
+        let advice = advice(&[2, 3], expires, |_| ());
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        assert!(card.severity == severity && card.findings[1].text.contains("CN=root"), "{card:?}");
+    }
+}
+
+#[test]
+fn advice_reports_a_revocation_list_only_once_it_has_expired() {
+    let ending = |at_s| {
+        with_report(|report| report.conditions.revocation_lists = [("peer".into(), at_s)].into())
+    };
+    assert_eq!([0, -1].map(ending), ["", "revocation-list"]);
 }

@@ -1,6 +1,7 @@
 //! Verification of the other side's certificate.
 
 pub(crate) mod der;
+pub(crate) mod expiry;
 mod name_constraints;
 pub(crate) mod names;
 mod policies;

@@ -30,9 +30,18 @@ pub(crate) enum ListError {
     UnknownIssuer(String),
 }
 
-/// For each list, the key of its CA and the serial numbers that it revokes.
+/// The revocation lists of one file.
 #[derive(Debug, Default)]
-pub(crate) struct Revocations(Vec<(PublicKey, HashSet<Vec<u8>>)>);
+pub(crate) struct Revocations(Vec<List>);
+
+#[derive(Debug)]
+struct List {
+    issuer: PublicKey,
+    /// The serial numbers of the revoked certificates.
+    serials: HashSet<Vec<u8>>,
+    /// The time of the list's `nextUpdate`, in seconds since 1970.
+    expires_s: Option<i64>,
+}
 
 impl Revocations {
     /// Parses the lists in `file`. Each must be signed by one of `issuers`. An expired list still
@@ -50,15 +59,25 @@ impl Revocations {
                 issuer.ok_or_else(|| ListError::UnknownIssuer(list.issuer().to_string()))?;
             let serials = list.iter_revoked_certificates();
             let serials = serials.map(|revoked| der::magnitude(revoked.raw_serial()).to_vec());
-            Ok((issuer.clone(), serials.collect()))
+            let expires_s = list.next_update().map(|time| time.timestamp());
+            Ok(List { issuer: issuer.clone(), serials: serials.collect(), expires_s })
         };
         lists.iter().map(read).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// When the first CA is left without a current list. A file may keep a CA's old lists beside
+    /// its newest one.
+    pub(super) fn expire_s(&self) -> Option<i64> {
+        let newest = |List { issuer, .. }: &List| {
+            self.0.iter().filter(|list| list.issuer == *issuer).map(|list| list.expires_s).max()?
+        };
+        self.0.iter().filter_map(newest).min()
     }
 
     /// Whether the CA that has signed `certificate` has revoked it.
     pub(super) fn contain(&self, certificate: &X509Certificate<'_>) -> bool {
         let serial = der::magnitude(certificate.raw_serial());
-        self.0.iter().any(|(issuer, serials)| {
+        self.0.iter().any(|List { issuer, serials, .. }| {
             // A list never revokes its own CA, because a root may have the same serial number as a
             // certificate that it has issued.
             serials.contains(serial)

@@ -7,6 +7,7 @@
 //! - Name constraints and policies are enforced.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::DistinguishedName;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
@@ -14,9 +15,10 @@ use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, Verifie
 
 use crate::net::tls::refusal::{Flaw, Refusal};
 
+use super::expiry::Expiry;
 use super::revocations::{ListError, Revocations};
 use super::stand_in::StandIns;
-use super::x509::{self, Usage, X509Certificate};
+use super::x509::{self, Usage, X509Certificate, parse_all};
 use super::{name_constraints, policies};
 
 /// The certificates of a CA file, and the revocation lists that go with them.
@@ -25,6 +27,8 @@ pub(crate) struct Trust {
     certificates: Vec<CertificateDer<'static>>,
     /// Each of `certificates` as a `webpki` trust anchor, in the same order.
     anchors: Vec<TrustAnchor<'static>>,
+    /// For each of `certificates`, whether an accepted chain has ended at that certificate.
+    is_in_use: Vec<AtomicBool>,
     /// The certificates that are revoked, or are signed by a revoked one.
     withdrawn: Vec<CertificateDer<'static>>,
     revocations: Revocations,
@@ -38,7 +42,8 @@ impl Trust {
             Ok(TrustAnchor { name_constraints: None, ..anchor.to_owned() })
         };
         let anchors = certificates.iter().map(anchor).collect::<Result<_, Flaw>>()?;
-        Ok(Self { certificates, anchors, ..Self::default() })
+        let is_in_use = certificates.iter().map(|_| AtomicBool::new(false)).collect();
+        Ok(Self { certificates, anchors, is_in_use, ..Self::default() })
     }
 
     /// Applies the revocation lists in `file`. Each list must be signed by a CA from the CA file,
@@ -48,13 +53,14 @@ impl Trust {
         file: &[u8],
         intermediates: &[CertificateDer<'_>],
     ) -> Result<(), ListError> {
-        let issuers = parsed(&self.certificates).chain(parsed(intermediates)).filter(x509::is_ca);
+        let issuers =
+            parse_all(&self.certificates).chain(parse_all(intermediates)).filter(x509::is_ca);
         let issuers: Vec<_> = issuers.map(|issuer| x509::key(&issuer)).collect();
         self.revocations = Revocations::parse(file, &issuers)?;
         // Find the trust anchors that are revoked, directly or through an issuer. A chain ends at
         // its first anchor, so verification would miss a revocation above that anchor.
         let (mut revoked, mut others): (Vec<_>, Vec<_>) =
-            parsed(&self.certificates).partition(|cert| self.revocations.contain(cert));
+            parse_all(&self.certificates).partition(|cert| self.revocations.contain(cert));
         while let Some(cert) = revoked.pop() {
             let key = x509::key(&cert);
             revoked.extend(others.extract_if(.., |other| key.has_signed(other.as_raw())));
@@ -63,18 +69,35 @@ impl Trust {
         Ok(())
     }
 
+    /// The certificates of the CA file.
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.certificates
+    }
+
+    /// The first expiry among the CAs that have vouched for the other side of a connection.
+    pub(crate) fn expiry_in_use(&self) -> Option<Expiry> {
+        let certificates = self.certificates.iter().zip(&self.is_in_use);
+        let in_use = certificates.filter(|(_, is_in_use)| is_in_use.load(Ordering::Relaxed));
+        in_use.filter_map(|(ca, _)| Expiry::of_renewals(ca, &self.certificates)).min()
+    }
+
+    /// When the first revocation list expires, in seconds since 1970.
+    pub(crate) fn revocations_expire_s(&self) -> Option<i64> {
+        self.revocations.expire_s()
+    }
+
     /// The CA names that are sent to a client, to help it choose among its certificates.
     pub(super) fn issuers(&self) -> Vec<DistinguishedName> {
         let issuer = |cert: X509Certificate<'_>| {
             let name = if x509::is_ca(&cert) { cert.subject() } else { cert.issuer() };
             DistinguishedName::from(name.as_raw().to_vec())
         };
-        parsed(&self.certificates).map(issuer).collect()
+        parse_all(&self.certificates).map(issuer).collect()
     }
 
     /// The certificates of the file that are not trusted at `now_s`, each with the reason.
     pub(crate) fn unusable(&self, now_s: i64) -> impl Iterator<Item = String> {
-        parsed(&self.certificates).filter_map(move |cert| {
+        parse_all(&self.certificates).filter_map(move |cert| {
             let weakness = x509::key(&cert).check().map_err(Flaw::Key);
             let flaw = x509::check_dates(&cert, now_s).and(weakness).err()?;
             Some(format!("the certificate {:?} {flaw}", cert.subject().to_string()))
@@ -154,7 +177,11 @@ impl Trust {
             })?;
             chain.push(issuer);
         }
-        Ok(policies::check(&chain[..chain.len() - 1])?)
+        policies::check(&chain[..chain.len() - 1])?;
+        if let Some(place) = place {
+            self.is_in_use[place].store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// The likely reason that no chain was found, for the log.
@@ -165,18 +192,14 @@ impl Trust {
         usage: Usage,
         now_s: i64,
     ) -> Option<Refusal> {
-        let sent = parsed(intermediates).filter(|cert| cert.subject() != cert.issuer());
+        let sent = parse_all(intermediates).filter(|cert| cert.subject() != cert.issuer());
         let sent = sent.map(|cert| (x509::check_algorithm(&cert), cert));
-        let trusted = parsed(&self.certificates).filter(|cert| cert.subject() == leaf.issuer());
+        let trusted = parse_all(&self.certificates).filter(|cert| cert.subject() == leaf.issuer());
         sent.chain(trusted.map(|cert| (Ok(()), cert))).find_map(|(algorithm, cert)| {
             let flaw = algorithm.and(x509::check_issuer(&cert, 0, usage, now_s)).err()?;
             Some(Refusal::Issuer(cert.subject().to_string(), flaw))
         })
     }
-}
-
-fn parsed<'a>(all: &'a [CertificateDer<'a>]) -> impl Iterator<Item = X509Certificate<'a>> {
-    all.iter().filter_map(|der| x509::parse(der).ok())
 }
 
 /// Makes `webpki` accept any extended key usage. [`x509::check`] checks usages instead, because it

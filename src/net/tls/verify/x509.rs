@@ -1,5 +1,6 @@
 //! The fields of a certificate, and the checks that need no other certificate.
 
+use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::Tag;
 pub(crate) use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{ParsedExtension, X509Extension};
@@ -40,6 +41,13 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Flaw> {
         Ok(([], certificate)) => Ok(certificate),
         _ => Err(Flaw::Malformed),
     }
+}
+
+/// Parses all well-formed certificates.
+pub(super) fn parse_all<'a>(
+    all: &'a [CertificateDer<'a>],
+) -> impl Iterator<Item = X509Certificate<'a>> {
+    all.iter().filter_map(|der| parse(der).ok())
 }
 
 /// The subject's common name; the last, if it has several.
