@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use crate::api::admin::advice;
 use crate::handlers;
 use crate::kv;
 use crate::node::Handle;
@@ -40,6 +41,7 @@ pub(super) fn scrape(
         let counts = peer_calls.get().map(PeerCalls::counts).unwrap_or_default();
         metrics.peer_traffic.set(counts.into_iter().map(traffic).collect());
         note_conditions(&metrics.conditions, &operations, &security);
+        advice::export(handle, &overview, &metrics.conditions);
         let lags = handle.members().into_iter().filter_map(|member| {
             let lag = overview.replica_lag(&member)?;
             Some((member.id.get(), lag.revisions, lag.ms))

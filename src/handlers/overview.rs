@@ -400,7 +400,8 @@ impl Overview {
         }
     }
 
-    fn view(&self) -> ClusterView {
+    /// The view by the members' last reports. Makes no network calls.
+    pub(crate) fn view(&self) -> ClusterView {
         let by = self.0.handle.status().node_id;
         let view = |member: Member| {
             let (replica_lag, polled) = (self.replica_lag(&member), self.polled());

@@ -13,6 +13,7 @@ use super::Labels;
 #[derive(Debug, Default)]
 pub struct ConditionMetrics {
     pub(crate) disk_hung: Gauge,
+    findings: Family<Labels, Gauge>,
     alarms: Family<Labels, Gauge>,
     certificates: Family<Labels, Gauge>,
     revocation_lists: Family<Labels, Gauge>,
@@ -26,6 +27,11 @@ impl ConditionMetrics {
             "raft_node_disk_hung",
             "Whether the disk has completed no write within the request timeout",
             self.disk_hung.clone(),
+        );
+        registry.register(
+            "raft_node_findings",
+            "The findings of `raft-node doctor` at this member",
+            self.findings.clone(),
         );
         registry.register("raft_node_alarms", "Alarms of the cluster", self.alarms.clone());
         registry.register(
@@ -61,6 +67,11 @@ impl ConditionMetrics {
             let seconds = ms.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0);
             self.lag_seconds.get_or_create(&labels).set(seconds);
         }
+    }
+
+    pub(crate) fn set_findings(&self, kind: &'static str, severity: &'static str, count: usize) {
+        let labels = vec![("kind", kind.to_owned()), ("severity", severity.to_owned())];
+        self.findings.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Sets the number of raised alarms of the kind `alarm`.

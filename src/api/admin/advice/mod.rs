@@ -1,7 +1,7 @@
 //! Advice: the problems that need an operator, each with its effect on clients and its remedy.
 //!
-//! The console receives it with `/cluster`, and `raft-node doctor` from `/advice`. Neither route
-//! needs a login, so advice never names a key.
+//! The console receives it with `/cluster`, `raft-node doctor` from `/advice`, and the alerts as a
+//! gauge. None of these needs a login, so advice never names a key.
 
 mod cards;
 mod members;
@@ -19,8 +19,9 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::handlers::{ClusterView, MemberView};
-use crate::node::clock;
+use crate::handlers::{ClusterView, MemberView, Overview};
+use crate::node::{Handle, clock};
+use crate::telemetry::metrics::ConditionMetrics;
 
 use super::Admin;
 
@@ -62,6 +63,15 @@ pub(crate) enum Severity {
     Warning,
 }
 
+impl Severity {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+        }
+    }
+}
+
 /// The evidence for a condition, in one sentence.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
@@ -72,12 +82,26 @@ pub(crate) struct Finding {
 
 /// The advice for the cluster state in `view`, most severe first.
 pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
-    rules::advise(&facts(admin, view))
+    rules::advise(&facts(admin.server.handle(), &admin.overview, view))
 }
 
-fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Observations<'a> {
-    let handle = admin.server.handle();
-    let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
+/// Sets the gauge of findings. It uses the members' last reports, which may be some seconds old, so
+/// that a scrape sends no message and never waits for a peer.
+pub(crate) fn export(handle: &Handle, overview: &Overview, metrics: &ConditionMetrics) {
+    let advice = rules::advise(&facts(handle, overview, &overview.view()));
+    for card in cards::ALL {
+        let is_shown = |one: &&Advice| one.kind == card.kind && one.severity == card.severity;
+        let count = advice.iter().find(is_shown).map_or(0, |one| one.findings.len());
+        metrics.set_findings(card.kind, card.severity.as_str(), count);
+    }
+}
+
+fn facts<'a>(
+    handle: &Handle,
+    overview: &Overview,
+    view: &'a ClusterView,
+) -> rules::Observations<'a> {
+    let reached = overview.contacts().into_iter().filter(|peer| peer.reached);
     let store = handle.figures().summary();
     let membership = handle.membership();
     let vacant = membership.directories.iter().filter(|(_, directory)| directory.is_vacant());
@@ -104,7 +128,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
     }
     let view = Arc::clone(&views.borrow());
     let local_status = admin.server.handle().status();
-    let facts = facts(&admin, &view);
+    let facts = facts(admin.server.handle(), &admin.overview, &view);
     let readiness = |other: &MemberView| match other.member.id {
         id if id == view.by => Some(local_status.ready),
         id => admin.overview.report_since(id, asked_at).map(|report| report.ready),

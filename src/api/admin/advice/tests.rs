@@ -13,7 +13,7 @@ use crate::telemetry::metrics::{ArchiveReport, Task};
 
 use super::members::health_of_all;
 use super::rules::{Observations, advise};
-use super::{Advice, Health, Severity};
+use super::{Advice, Health, Severity, cards};
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
@@ -372,4 +372,10 @@ fn advice_reports_a_revocation_list_only_once_it_has_expired() {
         with_report(|report| report.conditions.revocation_lists = [("peer".into(), at_s)].into())
     };
     assert_eq!([0, -1].map(ending), ["", "revocation-list"]);
+}
+
+/// A card that is missing from the list would raise no alert.
+#[test]
+fn every_card_is_listed_for_the_gauge_of_findings() {
+    assert_eq!(cards::ALL.len(), include_str!("cards.rs").matches(": Card =").count());
 }
