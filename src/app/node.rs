@@ -171,6 +171,8 @@ impl Assembly<'_> {
         // Read these values now, because the state machine moves into the handle below.
         let reach = Reach { last: replayed.wal.last().index, applied: replayed.applied.index };
         let leases: Vec<_> = replayed.machine.store().leases().collect();
+        let data_bytes = replayed.machine.store().size_bytes();
+        let snapshot_bytes = replayed.snapshots.latest().map_or(0, |snapshot| snapshot.bytes);
         let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
         let staging_limit = host.staging_limit(quota(config).costly_bytes);
         let staging = Staging::beside(&replayed.machine, staging_limit);
@@ -225,7 +227,7 @@ impl Assembly<'_> {
                 cluster_id: bootstrap.cluster_id,
                 name: config.node_name.as_str().into(),
             },
-            replica: engine.with_leases(leases).waiting(),
+            replica: engine.with_leases(leases).with_sizes(snapshot_bytes, data_bytes).waiting(),
             inboxes: Inboxes { completions: completed, peers: from_peers, clients: links.requests },
             persister,
             applier,

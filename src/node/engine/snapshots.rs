@@ -16,8 +16,10 @@ pub(super) struct SnapshotWork {
     pub(super) log_bytes: u64,
     /// The size of the data, as last reported.
     pub(super) data_bytes: Option<u64>,
-    /// The value of `log_bytes` when the current snapshot began. `None` if none is being written.
-    pub(super) saving: Option<u64>,
+    /// The sizes when the current snapshot began. `None` if none is being written.
+    pub(super) saving: Option<Covered>,
+    /// The size of the data in the latest snapshot.
+    pub(super) latest_bytes: u64,
     /// The last index of the latest snapshot; 0 if there is no readable snapshot.
     pub(super) latest: Index,
     /// The disk is almost full: snapshots are made earlier, so that the log is shorter.
@@ -29,6 +31,13 @@ pub(super) struct SnapshotWork {
     /// The last entry of each snapshot that arrived since the last flush, and that the core has not
     /// accepted.
     pub(super) received: Vec<EntryId>,
+}
+
+/// What a snapshot takes the place of, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Covered {
+    log_bytes: u64,
+    data_bytes: u64,
 }
 
 /// On an almost full disk, the minimum log size for a snapshot is divided by this.
@@ -73,6 +82,15 @@ impl SnapshotWork {
 }
 
 impl<T: Replies> Engine<T> {
+    /// Sets the sizes of the latest snapshot and of the data at the start. With them, a member that
+    /// starts on a full disk knows whether a new snapshot would free space.
+    #[must_use]
+    pub(crate) fn with_sizes(mut self, snapshot_bytes: u64, data_bytes: u64) -> Self {
+        self.snapshots.latest_bytes = snapshot_bytes;
+        self.snapshots.data_bytes = Some(data_bytes);
+        self
+    }
+
     /// The size of the log since the latest snapshot, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.snapshots.log_bytes
@@ -135,14 +153,27 @@ impl<T: Replies> Engine<T> {
     /// Records the size of the data, trims the log in memory, and starts a snapshot if one is due.
     pub(super) fn set_data_bytes(&mut self, data_bytes: u64) {
         self.snapshots.data_bytes = Some(data_bytes);
+        if self.applied == self.snapshots.latest {
+            // This is how the size of a received snapshot becomes known.
+            self.snapshots.latest_bytes = self.snapshots.latest_bytes.max(data_bytes);
+        }
         self.shrink_log();
         if self.is_snapshot_due() {
             self.save_snapshot();
         }
     }
 
+    /// Whether a snapshot would free enough of the disk to be worth its cost.
+    ///
+    /// On an almost full disk, the deleted data in the latest snapshot counts too. Example: a
+    /// snapshot of 100 MB fills the disk, and a client deletes all keys. The log stays short
+    /// because writes are refused, so its size alone would never make the next snapshot due.
     fn is_snapshot_due(&self) -> bool {
-        self.snapshots.log_bytes > self.enough_log_bytes()
+        let SnapshotWork { log_bytes, latest_bytes, data_bytes, disk_space_short, .. } =
+            self.snapshots;
+        let deleted_bytes = latest_bytes.saturating_sub(data_bytes.unwrap_or(u64::MAX));
+        let freed_bytes = log_bytes + if disk_space_short { deleted_bytes } else { 0 };
+        freed_bytes > self.enough_log_bytes()
     }
 
     /// The size of the log at which a snapshot is due. It also limits the log kept in memory.
@@ -176,7 +207,9 @@ impl<T: Replies> Engine<T> {
         // Skip the snapshot if the state machine has halted and its state is already saved.
         let same = self.halted_before().is_some() && self.applied <= self.snapshots.latest;
         if self.knows_members() && is_backoff_over && !same && self.snapshots.saving.is_none() {
-            self.snapshots.saving = Some(self.snapshots.log_bytes);
+            let SnapshotWork { log_bytes, data_bytes, .. } = self.snapshots;
+            self.snapshots.saving =
+                Some(Covered { log_bytes, data_bytes: data_bytes.unwrap_or(0) });
             self.effects.push(Effect::SaveSnapshot);
         }
     }
@@ -195,7 +228,7 @@ impl<T: Replies> Engine<T> {
     pub(super) fn tick_snapshots(&mut self) {
         self.serve_next_replica();
         self.shrink_log();
-        if self.snapshots.is_retrying() && self.is_snapshot_due() {
+        if self.snapshots.is_retrying() && self.is_snapshot_due() && self.takes_part() {
             self.save_snapshot();
         }
     }
@@ -204,7 +237,8 @@ impl<T: Replies> Engine<T> {
         self.snapshots.failures = 0;
         self.snapshots.retry_at = 0;
         if let Some(covered) = self.snapshots.saving.take() {
-            self.snapshots.log_bytes = self.snapshots.log_bytes.saturating_sub(covered);
+            self.snapshots.log_bytes = self.snapshots.log_bytes.saturating_sub(covered.log_bytes);
+            self.snapshots.latest_bytes = covered.data_bytes;
         }
         self.snapshots.latest = self.snapshots.latest.max(meta.last.index);
     }

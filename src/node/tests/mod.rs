@@ -514,3 +514,26 @@ fn failed_snapshot_write_is_retried_with_backoff() {
         assert!(!engine.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)));
     }
 }
+
+#[test]
+fn deleting_the_data_of_the_latest_snapshot_makes_a_new_one_due_only_on_a_full_disk() {
+    const MIB: u64 = 1 << 20;
+    for (is_disk_short, data_bytes, expected) in
+        [(true, MIB, true), (true, 90 * MIB, false), (false, MIB, false)]
+    {
+        let config_of_one = Configuration::of_voters([id(1)]);
+        let restored = Restored {
+            hard_state: HardState::default(),
+            base: SnapshotMeta { last: EntryId::default(), config: config_of_one },
+            entries: Vec::new(),
+            applied: Index(0),
+            rejoined_in: None,
+        };
+        let mut engine: Engine<u32> =
+            Engine::new(config(id(1)), restored, Index(0), 0).with_sizes(100 * MIB, data_bytes);
+        engine.handle(Event::DiskSpaceShort(is_disk_short));
+        (0..8).for_each(|_| engine.handle(Event::Tick));
+        let is_saved = engine.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot));
+        assert_eq!((is_saved, engine.due_snapshot().is_some()), (expected, expected));
+    }
+}

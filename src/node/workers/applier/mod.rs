@@ -478,18 +478,15 @@ pub struct Channels {
 /// If the state machine cannot follow the log.
 pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
     let gate = lock(applier).gate.clone();
-    let mut shrinking = false;
+    let mut reported_bytes = lock(applier).data_bytes();
     while !channels.done.is_closed() {
         let next = channels.jobs.try_recv().or_else(|_| {
-            let pause = compact_while_idle(applier, channels, &mut shrinking);
+            let pause = compact_while_idle(applier, channels, &mut reported_bytes);
             channels.jobs.recv_timeout(pause)
         });
         let job = match next {
             Ok(job) => job,
-            Err(RecvTimeoutError::Timeout) => {
-                shrinking = true;
-                continue;
-            }
+            Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         };
         let mut applier = lock(applier);
@@ -511,6 +508,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
             }
         }
         let report = applier.report();
+        reported_bytes = applier.data_bytes();
         drop(applier);
         channels.demand.wait_for_lead(grown_bytes);
         // Ignore send errors: the driver exits only when the process is ending.
@@ -522,22 +520,21 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
     Ok(())
 }
 
-/// Runs one step of physical compaction, and returns the pause before the next. `shrinking` is set
-/// while earlier steps have freed memory that is not yet reported to the driver.
+/// Runs one step of physical compaction, and returns the pause before the next. `reported_bytes` is
+/// the size of the data that this thread last reported to the driver.
 fn compact_while_idle<D: Disk>(
     applier: &Mutex<Applier<D>>,
     channels: &Channels,
-    shrinking: &mut bool,
+    reported_bytes: &mut u64,
 ) -> Duration {
     let began = Instant::now();
     if !lock(applier).compact_step() {
-        *shrinking = true;
         // The store's lock is not fair. Without a pause, the next step would take it before a
         // waiting reader has woken up, and the client port would starve until the last step.
         return pause_after(began.elapsed());
     }
-    if std::mem::take(shrinking) {
-        let data_bytes = lock(applier).data_bytes();
+    let data_bytes = lock(applier).data_bytes();
+    if std::mem::replace(reported_bytes, data_bytes) != data_bytes {
         let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
     }
     // Poll if a reader blocks the rest of the compaction. No job signals when the reader is done,

@@ -282,10 +282,10 @@ fn shutdown_does_not_wait_for_a_snapshot() {
     assert_eq!(applier.applied, EntryId::default(), "the state is unchanged");
 }
 
-#[test]
-fn idle_applier_pauses_between_compaction_steps() {
+/// Compacts `puts` versions of a key while the applier is idle. Asserts that the smaller size is
+/// reported once, and returns the pauses between the steps.
+fn compact_idly(puts: usize) -> Vec<Duration> {
     let mut fixture = Fixture::new();
-    let puts = 3 * COMPACT_CHANGES;
     for _ in 0..puts {
         fixture.submit(&put("a"));
     }
@@ -296,14 +296,27 @@ fn idle_applier_pauses_between_compaction_steps() {
     let (snapshotter, _snapshots) = thread_channel::channel();
     let (done, mut events) = mpsc::channel(4);
     let channels = Channels { jobs, snapshotter, done, replies, demand: Demand::default() };
-    let mut shrinking = false;
-    let steps = std::iter::repeat_with(|| compact_while_idle(&applier, &channels, &mut shrinking));
-    let pauses: Vec<_> = steps.take(10).take_while(|pause| *pause != Duration::MAX).collect();
-    assert!((2..10).contains(&pauses.len()), "{pauses:?}");
-    assert!(pauses.iter().all(|pause| !pause.is_zero() && *pause < HELD_PAUSE), "{pauses:?}");
+    let mut reported_bytes = lock(&applier).data_bytes();
+    let mut step = || compact_while_idle(&applier, &channels, &mut reported_bytes);
+    let steps = std::iter::repeat_with(&mut step);
+    let pauses = steps.take(10).take_while(|pause| *pause != Duration::MAX).collect();
     assert!(!machine.read().expect("nobody panicked").store().compaction_pending());
     assert!(matches!(events.try_recv(), Ok(Event::Shrunk { .. })));
+    step();
     assert!(events.try_recv().is_err());
+    pauses
+}
+
+#[test]
+fn idle_applier_pauses_between_compaction_steps() {
+    let pauses = compact_idly(3 * COMPACT_CHANGES);
+    assert!((2..10).contains(&pauses.len()), "{pauses:?}");
+    assert!(pauses.iter().all(|pause| !pause.is_zero() && *pause < HELD_PAUSE), "{pauses:?}");
+}
+
+#[test]
+fn compaction_that_ends_in_its_first_idle_step_is_reported_too() {
+    assert_eq!(compact_idly(COMPACT_CHANGES / 2).len(), 0);
 }
 
 #[test]
