@@ -83,12 +83,11 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             auth.set_user(name, Some(User { password_hash, credential, ..user }));
         }
         AuthRequest::UserGrantRole { name, role } => {
-            let mut user = auth.user(name)?.clone();
+            auth.user(name)?;
             if role != ROOT {
                 auth.role(role)?;
             }
-            if user.roles.insert(role.clone()) {
-                auth.set_user(name, Some(user));
+            if auth.grant_role(name, role) {
                 auth.bump_revision();
             }
         }
@@ -96,11 +95,10 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             if auth.enabled && name == ROOT && role == ROOT {
                 return Err(Error::InvalidAuthManagement);
             }
-            let mut user = auth.user(name)?.clone();
-            if !user.roles.remove(role) {
+            auth.user(name)?;
+            if auth.revoke_role(Some(name), role) == 0 {
                 return Err(Error::RoleNotGranted);
             }
-            auth.set_user(name, Some(user));
             auth.bump_revision();
         }
         other => unreachable!("expected a request that changes a user, got {other:?}"),
@@ -125,13 +123,7 @@ fn change_role(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             }
             auth.role(name)?;
             auth.set_role(name, None);
-            let holders = auth.users.iter().filter(|(_, user)| user.roles.contains(name));
-            let holders: Vec<_> =
-                holders.map(|(holder, user)| (holder.clone(), user.clone())).collect();
-            for (holder, mut user) in holders {
-                user.roles.remove(name);
-                auth.set_user(&holder, Some(user));
-            }
+            auth.revoke_role(None, name);
         }
         AuthRequest::RoleGrantPermission { name, permission } => {
             let Permission { kind, key, range_end } =

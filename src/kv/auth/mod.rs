@@ -16,6 +16,7 @@
 mod administration;
 mod encoding;
 mod envelope;
+mod merged;
 mod permits;
 mod ranges;
 pub(crate) mod read;
@@ -28,6 +29,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use self::merged::MergedRoles;
 use self::ranges::Ranges;
 
 pub(super) use self::administration::administer;
@@ -62,6 +64,7 @@ pub struct Auth {
     bytes: u64,
     /// The total number of role grants, over all users.
     grants: u64,
+    merged: MergedRoles,
 }
 
 impl Default for Auth {
@@ -74,6 +77,7 @@ impl Default for Auth {
             roles: BTreeMap::new(),
             bytes: 0,
             grants: 0,
+            merged: MergedRoles::default(),
         }
     }
 }
@@ -84,28 +88,32 @@ type Permissions = BTreeMap<(Bytes, Bytes), PermissionKind>;
 #[derive(Debug)]
 struct Role {
     permissions: Permissions,
-    /// The merged ranges of `permissions`, computed on first use. They are cached per role, because
-    /// a cache per user would need memory for every pair of user and permission.
+    /// The merged ranges of `permissions`, computed on first use.
     allowed: OnceLock<Allowed>,
 }
 
-/// The merged key ranges that a role may read and write.
+/// The merged key ranges that a role or a user may read and write.
 #[derive(Debug)]
 struct Allowed {
     reads: Ranges,
     writes: Ranges,
 }
 
-impl Role {
-    fn allowed(&self) -> &Allowed {
-        let of = |allows: fn(PermissionKind) -> bool| {
-            let ranges = self.permissions.iter().filter(|(_, kind)| allows(**kind));
+impl Allowed {
+    fn by<'a>(
+        permissions: impl Iterator<Item = (&'a (Bytes, Bytes), &'a PermissionKind)> + Clone,
+    ) -> Self {
+        let of = move |allows: fn(PermissionKind) -> bool| {
+            let ranges = permissions.clone().filter(|(_, kind)| allows(**kind));
             Ranges::new(ranges.map(|(range, _)| range.clone()))
         };
-        self.allowed.get_or_init(|| Allowed {
-            reads: of(PermissionKind::reads),
-            writes: of(PermissionKind::writes),
-        })
+        Self { reads: of(PermissionKind::reads), writes: of(PermissionKind::writes) }
+    }
+}
+
+impl Role {
+    fn allowed(&self) -> &Allowed {
+        self.allowed.get_or_init(|| Allowed::by(self.permissions.iter()))
     }
 }
 
@@ -204,6 +212,30 @@ impl Auth {
         };
         self.bytes -= before.as_ref().map_or(0, weight);
         self.grants -= before.as_ref().map_or(0, grants);
+    }
+
+    /// Grants `role` to user `name`. Returns whether the user exists and lacked the role.
+    fn grant_role(&mut self, name: &str, role: &str) -> bool {
+        let is_new =
+            self.users.get_mut(name).is_some_and(|user| user.roles.insert(role.to_owned()));
+        if is_new {
+            self.bytes += role.len() as u64;
+            self.grants += 1;
+        }
+        is_new
+    }
+
+    /// Takes `role` from user `name`, or from all users if `name` is `None`. Returns how many users
+    /// had the role.
+    fn revoke_role(&mut self, name: Option<&str>, role: &str) -> u64 {
+        let revoke = |user: &mut User| u64::from(user.roles.remove(role));
+        let holders = match name {
+            Some(name) => self.users.get_mut(name).map_or(0, revoke),
+            None => self.users.values_mut().map(revoke).sum(),
+        };
+        self.bytes -= holders * role.len() as u64;
+        self.grants -= holders;
+        holders
     }
 
     /// Inserts or replaces role `name`. `None` removes the role.

@@ -1,5 +1,7 @@
 //! Checks permissions (etcd: `auth/store.go` and `apply_auth.go`).
 
+use std::sync::Arc;
+
 use super::super::command::Command;
 use super::super::error::Error;
 use super::super::store::Store;
@@ -10,7 +12,7 @@ use super::super::watch::KeySet;
 use super::envelope::{Identity, Principal};
 use super::ranges::{Ranges, Union};
 use super::requests::AuthRequest;
-use super::{Allowed, Auth, ROOT, User};
+use super::{Allowed, Auth, ROOT, Role, User};
 use crate::testpoints::mutate;
 
 /// An operation that needs a permission check but does not go through the log.
@@ -37,7 +39,23 @@ pub enum Access<'a> {
 /// The permissions that apply to a request: unrestricted for root, otherwise the user's.
 enum Rights<'a> {
     Root,
-    User(&'a User),
+    User(UserRoles<'a>),
+}
+
+/// The roles of a user.
+struct UserRoles<'a> {
+    auth: &'a Auth,
+    user: &'a User,
+    /// The ranges of all the roles together, if they are cached.
+    merged: Option<Arc<Allowed>>,
+}
+
+impl UserRoles<'_> {
+    fn union(&self, kind: Kind) -> Union<impl Iterator<Item = &Ranges> + Clone> {
+        let separate = self.merged.is_none().then(|| self.auth.roles_of(self.user));
+        let separate = separate.into_iter().flatten().map(Role::allowed);
+        Union(self.merged.as_deref().into_iter().chain(separate).map(kind))
+    }
 }
 
 /// Selects either the readable or the writable ranges of a role.
@@ -166,7 +184,7 @@ impl Store {
             return Ok(());
         }
         match self.auth.rights(identity)? {
-            Rights::User(user) if !self.auth.union(user, kind).covers_all(keys) => {
+            Rights::User(roles) if !roles.union(kind).covers_all(keys) => {
                 Err(Error::PermissionDenied)
             }
             Rights::Root | Rights::User(_) => Ok(()),
@@ -181,7 +199,7 @@ impl Store {
         range_end: &[u8],
     ) -> Result<(), Error> {
         match self.auth.rights(identity)? {
-            Rights::User(user) if !self.auth.union(user, kind).covers(key, range_end) => {
+            Rights::User(roles) if !roles.union(kind).covers(key, range_end) => {
                 Err(Error::PermissionDenied)
             }
             Rights::Root | Rights::User(_) => Ok(()),
@@ -208,15 +226,11 @@ impl Auth {
             return Err(Error::OldAuthRevision);
         }
         let user = self.users.get(&*identity.user).ok_or(Error::PermissionDenied)?;
-        if is_root(user) { Ok(Rights::Root) } else { Ok(Rights::User(user)) }
-    }
-
-    fn union<'a>(
-        &'a self,
-        user: &'a User,
-        kind: Kind,
-    ) -> Union<impl Iterator<Item = &'a Ranges> + Clone> {
-        Union(self.roles_of(user).map(move |role| kind(role.allowed())))
+        if is_root(user) {
+            return Ok(Rights::Root);
+        }
+        let merged = self.merged_roles(&identity.user, user);
+        Ok(Rights::User(UserRoles { auth: self, user, merged }))
     }
 
     /// Checks that the user has the role `root`. As in etcd, a stale auth revision is accepted
