@@ -8,7 +8,19 @@ use std::path::Path;
 
 /// Syncs `directory`, which makes its entries durable.
 pub(crate) fn sync_directory(directory: impl AsRef<Path>) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    sync_open_directory(&File::open(directory)?)
+}
+
+/// Like [`sync_directory`]. If the file system has no such operation, the error names the remedy.
+pub(crate) fn sync_open_directory(directory: &File) -> io::Result<()> {
+    directory.sync_all().map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported => {
+            let remedy =
+                "this file system cannot sync a directory, so use a local one such as ext4";
+            io::Error::new(error.kind(), format!("{error}; {remedy}"))
+        }
+        _ => error,
+    })
 }
 
 /// Syncs the parent directory, which makes the creation, renaming or removal of `path` durable.
@@ -65,5 +77,13 @@ mod tests {
         replace(&path, "tmp", 0o644, fills_the_disk).unwrap_err();
         assert_eq!(fs::read(&path).unwrap(), b"old");
         assert_eq!(directory.path().read_dir().unwrap().count(), 1);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn file_system_that_cannot_sync_a_directory_is_named_as_the_cause() {
+        let error = sync_directory("/proc").unwrap_err().to_string();
+        assert!(error.contains("cannot sync a directory"), "{error}");
+        sync_directory(tempfile::tempdir().unwrap()).unwrap();
     }
 }

@@ -35,7 +35,7 @@ mod system {
     /// Makes the first `bytes` of `file` zero without writing them. Fails with
     /// [`io::ErrorKind::Unsupported`] if the file system cannot do that.
     pub(crate) fn allocate_zeros(file: &File, bytes: u64) -> io::Result<()> {
-        Ok(fallocate(file, FallocateFlags::ZERO_RANGE, 0, bytes)?)
+        fallocate(file, FallocateFlags::ZERO_RANGE, 0, bytes).map_err(super::allocation_error)
     }
 
     /// Advises the system to drop the cached pages of `file`, so that reads reach the disk.
@@ -81,6 +81,12 @@ mod system {
     pub(crate) fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
         SocketAddr::from_pathname(name)
     }
+}
+
+/// Converts the error of `fallocate`. Some file systems answer a mode that they lack with `EINVAL`.
+#[cfg(any(target_os = "linux", test))]
+fn allocation_error(errno: Errno) -> io::Error {
+    if errno == Errno::INVAL { io::ErrorKind::Unsupported.into() } else { errno.into() }
 }
 
 /// Sets the times of `file` to the present. Unlike [`File::set_modified`], this needs only the
@@ -155,5 +161,12 @@ mod tests {
         }
         assert_eq!(Space::of_blocks(3, 0, 4096), Space { total_bytes: 12_288, free_bytes: 0 });
         assert_eq!(Space::of_blocks(u64::MAX, u64::MAX, 4096), Space::UNREPORTED);
+    }
+
+    #[test]
+    fn allocation_counts_as_unsupported_unless_the_disk_is_full_or_broken() {
+        let errors = [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS, Errno::NOSPC, Errno::IO];
+        let is_unsupported = |errno| allocation_error(errno).kind() == io::ErrorKind::Unsupported;
+        assert_eq!(errors.map(is_unsupported), [true, true, true, false, false]);
     }
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use crate::os::durable::sync_directory;
+use crate::os::durable::{sync_directory, sync_open_directory};
 use crate::os::{self, Space};
 
 use super::descriptors::DescriptorReserve;
@@ -190,7 +190,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.directory.sync_all()
+        sync_open_directory(&self.directory)
     }
 
     fn lock(&self, name: &str) -> io::Result<Option<RealLock>> {
