@@ -11,6 +11,7 @@ use crate::config::NodeConfig;
 use crate::node::Members;
 use crate::os::sync::MutexExt;
 use crate::raft::NodeId;
+use crate::telemetry::condition_log::{ConditionLog, Line, REPEAT_INTERVAL};
 use crate::telemetry::metrics::Metrics;
 
 /// The warning threshold for a round trip is the shortest election timeout divided by this. The
@@ -27,14 +28,21 @@ pub(crate) struct RoundTrips {
     local_id: NodeId,
     metrics: Arc<Metrics>,
     election_timeout_min: Duration,
-    seen: Mutex<BTreeMap<NodeId, Seen>>,
+    seen: Mutex<Seen>,
 }
 
-#[derive(Clone, Copy, Default)]
 struct Seen {
-    /// When the round trips began to exceed the threshold, and the shortest round trip since then.
-    long_run: Option<(Instant, Duration)>,
-    is_reported: bool,
+    /// The current run of long round trips to each peer.
+    runs: BTreeMap<NodeId, Option<LongRun>>,
+    /// One log for all peers, because a busy host delays all round trips together.
+    log: ConditionLog,
+}
+
+/// Consecutive round trips above the threshold.
+#[derive(Clone, Copy)]
+struct LongRun {
+    since: Instant,
+    shortest: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,29 +52,38 @@ enum Change {
 }
 
 impl Seen {
-    fn observe(&mut self, took: Duration, limit: Duration, now: Instant) -> Option<Change> {
-        let (since, shortest) = self.long_run.unwrap_or((now, took));
+    fn new() -> Self {
+        Self { runs: BTreeMap::new(), log: ConditionLog::ending_after(REPEAT_INTERVAL) }
+    }
+
+    fn observe(
+        &mut self,
+        peer: NodeId,
+        took: Duration,
+        limit: Duration,
+        now: Instant,
+    ) -> Option<Change> {
+        let run = self.runs.entry(peer).or_default();
+        let LongRun { since, shortest } = run.unwrap_or(LongRun { since: now, shortest: took });
         let shortest = shortest.min(took);
-        self.long_run = (took >= limit).then_some((since, shortest));
-        let change = match self.is_reported {
-            false if took >= limit && now - since >= WARNING_DELAY => Change::Long(shortest),
-            true if took < limit / 2 => Change::ShortAgain,
-            _ => return None,
-        };
-        self.is_reported = change != Change::ShortAgain;
-        Some(change)
+        *run = (took >= limit).then_some(LongRun { since, shortest });
+        let is_long = took >= limit && now - since >= WARNING_DELAY;
+        self.log.observe(is_long, now).map(|line| match line {
+            Line::Holds => Change::Long(shortest),
+            Line::Ended => Change::ShortAgain,
+        })
     }
 }
 
 impl RoundTrips {
     pub(super) fn new(config: &NodeConfig, local_id: NodeId, metrics: Arc<Metrics>) -> Self {
         let election_timeout_min = Duration::from_millis(config.election_timeout_min_ms);
-        Self { local_id, metrics, election_timeout_min, seen: Mutex::default() }
+        Self { local_id, metrics, election_timeout_min, seen: Mutex::new(Seen::new()) }
     }
 
     /// Drops the state and the metrics of all members that are not in `peers`.
     pub(super) fn retain(&self, peers: &BTreeMap<NodeId, String>) {
-        for (gone, _) in self.seen.locked().extract_if(.., |id, _| !peers.contains_key(id)) {
+        for (gone, _) in self.seen.locked().runs.extract_if(.., |id, _| !peers.contains_key(id)) {
             self.metrics.forget_round_trips(gone.get());
         }
     }
@@ -76,12 +93,12 @@ impl RoundTrips {
     pub(super) fn observe(&self, peer: NodeId, took: Duration, members: &Members) {
         self.metrics.observe_round_trip(peer.get(), took);
         let mut seen = self.seen.locked();
-        let seen = seen.entry(peer).or_default();
+        seen.runs.entry(peer).or_default();
         if !members.is_voter(self.local_id) || !members.is_voter(peer) {
             return;
         }
         let limit = self.election_timeout_min / LIMIT_DIVISOR;
-        match seen.observe(took, limit, Instant::now()) {
+        match seen.observe(peer, took, limit, Instant::now()) {
             Some(Change::Long(round_trip)) => {
                 let least_ms = (round_trip * TIMEOUT_ROUND_TRIPS).as_millis() as u64;
                 warn!(
@@ -92,10 +109,7 @@ impl RoundTrips {
                      RAFT_ELECTION_TIMEOUT_MAX_MS to twice that, on all members"
                 );
             }
-            Some(Change::ShortAgain) => {
-                let round_trip_ms = took.as_millis() as u64;
-                info!(peer = peer.get(), round_trip_ms, "the round trip to a peer is short again");
-            }
+            Some(Change::ShortAgain) => info!("the round trips to all peers are short again"),
             None => {}
         }
     }
@@ -108,8 +122,9 @@ mod tests {
     /// Observes samples of (arrival time, round-trip time) with a 75 ms limit, and returns the
     /// changes.
     fn changes(samples_ms: &[(u64, u64)]) -> Vec<Change> {
-        let (ms, start, mut seen) = (Duration::from_millis, Instant::now(), Seen::default());
-        let observe = |&(at, took)| seen.observe(ms(took), ms(75), start + ms(at));
+        let (ms, start, mut seen) = (Duration::from_millis, Instant::now(), Seen::new());
+        let peer = NodeId::new(2).expect("positive");
+        let observe = |&(at, took)| seen.observe(peer, ms(took), ms(75), start + ms(at));
         samples_ms.iter().filter_map(observe).collect()
     }
 
@@ -119,9 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn round_trip_monitor_reports_the_start_and_end_of_high_latency_once_each() {
-        let samples = [(0, 900), (1000, 100), (2000, 110), (3000, 100), (4000, 60), (5000, 1)];
+    fn long_round_trips_that_come_and_go_are_reported_once_and_end_after_a_calm_minute() {
+        let mut samples = vec![(0, 900), (2000, 100), (3000, 1), (4000, 200), (6000, 200)];
         let long = Change::Long(Duration::from_millis(100));
+        samples.push((65_000, 1));
+        assert_eq!(changes(&samples), [long]);
+        samples.push((66_000, 1));
         assert_eq!(changes(&samples), [long, Change::ShortAgain]);
     }
 }

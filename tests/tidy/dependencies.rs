@@ -35,6 +35,7 @@ const DRY_RUN: &[&str] = &["etcd::launcher", "start"];
 /// Metrics and logging, without the exporter of traces.
 const METRICS: &[&str] = &[
     "telemetry::causes",
+    "telemetry::condition_log",
     "telemetry::log_detail",
     "telemetry::log_limit",
     "telemetry::metrics",

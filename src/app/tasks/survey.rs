@@ -436,7 +436,13 @@ impl Task {
         }
         let is_lasting = since.elapsed() > if is_empty { EMPTY_NOTICE } else { LEADERLESS_NOTICE };
         if is_lasting && reported.replace(stall.clone()).as_ref() != Some(&stall) {
-            let text = Cause::Stalled(stall).explain(&self.config);
+            let text = if matches!(stall, Stall::NoLeader { has_data: true, .. }) {
+                // Only the advice knows of announced stops and hung disks, which need no force.
+                let cause = Cause::Stalled(stall).describe(&self.config);
+                format!("{cause}. For the remedy, run `raft-node doctor`")
+            } else {
+                Cause::Stalled(stall).explain(&self.config)
+            };
             warn!("this member {text}");
             self.member.handle.conditions().survey_awaits = is_empty.then_some(text);
         }

@@ -1,21 +1,11 @@
-//! Logs when the election timeouts in force differ from the configured ones, and which values to
+//! Logs when the election timeouts in force exceed the configured ones, and which values to
 //! configure.
-//!
-//! There is one line for each class (as configured, up to twice as long, up to four times, longer),
-//! and not for each value: on a loaded machine the timeouts change with every heartbeat.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-/// How far the current election timeouts exceed the configured ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
-    Configured,
-    UpToTwice,
-    UpToFourTimes,
-    Beyond,
-}
+use crate::telemetry::condition_log::{ConditionLog, Line, REPEAT_INTERVAL};
 
 /// Logs changes of the election timeouts, and remembers what it last logged.
 #[derive(Debug)]
@@ -24,63 +14,49 @@ pub struct TimeoutReport {
     /// The configured minimum election timeout. The first call of `report` sets it, before any
     /// message can have lengthened the timeouts.
     configured_ticks: Option<u32>,
-    class: Class,
-    /// For how many consecutive ticks the election timeouts have been below `class`, the range that
-    /// was last logged.
-    below: u32,
+    log: ConditionLog,
+    /// The highest minimum timeout that was logged since the timeouts were last as configured.
+    logged_ticks: u32,
 }
-
-/// A drop in the election timeouts is logged once it has lasted this many ticks: ten seconds by
-/// default.
-const CALM_REPORTS: u32 = 2000;
 
 impl TimeoutReport {
     /// Creates a report that has logged nothing yet. `tick` is the length of a tick.
     pub fn new(tick: Duration) -> Self {
-        Self { tick, configured_ticks: None, class: Class::Configured, below: 0 }
+        let log = ConditionLog::ending_after(REPEAT_INTERVAL);
+        Self { tick, configured_ticks: None, log, logged_ticks: 0 }
     }
 
-    /// Logs the current election timeouts if they have moved to another range, such as "up to twice
-    /// the configured value". Called once per tick. Returns the minimum timeout in seconds, for the
-    /// metrics.
+    /// Logs the current election timeouts if they are news. Returns the minimum timeout in seconds,
+    /// for the metrics.
     pub fn report(&mut self, least_ticks: u32, longest_ticks: u32) -> f64 {
-        let configured = *self.configured_ticks.get_or_insert(least_ticks);
         let (least, longest) = (self.tick * least_ticks, self.tick * longest_ticks);
-        let class = class(least_ticks, configured);
-        if class >= self.class {
-            self.below = 0;
-        } else {
-            self.below += 1;
-        }
-        if class > self.class {
-            warn!(
+        match self.line(least_ticks, Instant::now()) {
+            Some(Line::Holds) => warn!(
                 min_ms = least.as_millis() as u64,
                 max_ms = longest.as_millis() as u64,
                 "heartbeats are late repeatedly, so election timeouts were lengthened. Give the \
                  members more processor time, or set RAFT_ELECTION_TIMEOUT_MIN_MS and \
                  RAFT_ELECTION_TIMEOUT_MAX_MS to the min_ms and max_ms shown here"
-            );
-            self.class = class;
-        } else if self.below >= CALM_REPORTS {
-            self.class = class;
-            self.below = 0;
-            info!(
-                min_ms = least.as_millis() as u64,
-                max_ms = longest.as_millis() as u64,
-                "heartbeats are on time again, so election timeouts were shortened"
-            );
+            ),
+            Some(Line::Ended) => {
+                info!("heartbeats are on time again, so election timeouts are as configured");
+            }
+            None => {}
         }
         least.as_secs_f64()
     }
-}
 
-fn class(ticks: u32, configured: u32) -> Class {
-    let percent = u64::from(ticks) * 100 / u64::from(configured.max(1));
-    match percent {
-        ..=100 => Class::Configured,
-        101..=200 => Class::UpToTwice,
-        201..=400 => Class::UpToFourTimes,
-        401.. => Class::Beyond,
+    /// The line that is due. A warning is repeated only with higher values, because the operator
+    /// should configure the highest.
+    fn line(&mut self, least_ticks: u32, now: Instant) -> Option<Line> {
+        let is_lengthened = least_ticks > *self.configured_ticks.get_or_insert(least_ticks);
+        let line = self.log.observe(is_lengthened, now)?;
+        match line {
+            Line::Holds if least_ticks <= self.logged_ticks => return None,
+            Line::Holds => self.logged_ticks = least_ticks,
+            Line::Ended => self.logged_ticks = 0,
+        }
+        Some(line)
     }
 }
 
@@ -89,21 +65,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drop_in_the_election_timeout_is_logged_only_after_it_persists_for_many_ticks() {
-        let mut report = TimeoutReport::new(Duration::from_millis(5));
-        assert!((report.report(30, 60) - 0.15).abs() < 1e-9);
-        assert_eq!(report.class, Class::Configured);
-        report.report(70, 140);
-        assert_eq!(report.class, Class::UpToFourTimes);
-        for _ in 1..CALM_REPORTS {
-            report.report(31, 62);
-            assert_eq!(report.class, Class::UpToFourTimes);
+    fn lengthened_timeouts_are_logged_again_only_if_they_have_grown_after_a_minute() {
+        let (mut report, start) = (TimeoutReport::new(Duration::from_millis(5)), Instant::now());
+        for (second, least_ticks, expected) in [
+            (0, 30, None),
+            (1, 70, Some(Line::Holds)),
+            (2, 140, None),
+            (61, 140, Some(Line::Holds)),
+            (121, 100, None),
+            (180, 30, None),
+            (181, 30, Some(Line::Ended)),
+            (200, 40, Some(Line::Holds)),
+        ] {
+            let now = start + Duration::from_secs(second);
+            assert_eq!(report.line(least_ticks, now), expected, "after {second} s");
         }
-        report.report(65, 130);
-        assert_eq!(report.below, 0, "a longer timeout restarts the count");
-        for _ in 0..CALM_REPORTS {
-            report.report(31, 62);
-        }
-        assert_eq!(report.class, Class::UpToTwice);
     }
 }

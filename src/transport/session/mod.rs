@@ -232,9 +232,15 @@ impl<I: Inbox> Outbound<I> {
                 } else if status.code() == Code::PermissionDenied
                     && status.message().contains("cluster")
                 {
-                    return Err(format!("{}; {CLUSTER_HINT}", explain(&status)).into());
+                    return Err(End::Refused(format!("{}; {CLUSTER_HINT}", explain(&status))));
                 }
-                Err(explain(&status).into())
+                // A status with a source was made here, from an error of the connection.
+                let is_answer = std::error::Error::source(&status).is_none();
+                Err(if is_answer {
+                    End::Refused(explain(&status))
+                } else {
+                    explain(&status).into()
+                })
             }
             Err(_) => Err(format!("no response headers within {timeout:?}").into()),
         }

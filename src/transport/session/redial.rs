@@ -1,5 +1,6 @@
 //! Backs off between attempts to connect to a peer, and logs why the peer cannot be reached.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -7,6 +8,7 @@ use tracing::{debug, info};
 
 use crate::net::backoff::Backoff;
 use crate::net::dial::{ConnectionFailure, FailureKind};
+use crate::telemetry::condition_log::REPEAT_INTERVAL;
 use crate::transport::decode::Lane;
 use crate::transport::log::{ADDRESS_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT};
 use crate::transport::peer::Peer;
@@ -37,6 +39,8 @@ pub(super) enum Disconnect {
 pub(super) enum End {
     /// The connection failed.
     NotReached(ConnectionFailure),
+    /// The peer answered, and refused the session.
+    Refused(String),
     /// The peer refused the session, because it has not verified this member's address yet. The
     /// peer now dials this member to do so.
     NotMet(String),
@@ -56,6 +60,38 @@ impl From<ConnectionFailure> for End {
     }
 }
 
+/// What keeps this member from a peer. Each has its own remedy, whereas the many errors for a peer
+/// that does not answer all mean the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    NoAnswer,
+    /// The peer answers, but one side does not accept the other.
+    Refusal,
+    /// The peer calls this member, but cannot be dialled at its address.
+    WrongAddress,
+}
+
+/// The failed dials that were logged during one outage.
+#[derive(Default)]
+struct OutageLog(BTreeMap<Obstacle, Logged>);
+
+struct Logged {
+    at: Instant,
+    why: String,
+}
+
+impl OutageLog {
+    /// Whether a failure is worth a line: its obstacle is new, or its text has changed and the last
+    /// line about that obstacle is a minute old.
+    fn is_news(&self, obstacle: Obstacle, why: &str, now: Instant) -> bool {
+        self.0.get(&obstacle).is_none_or(|last| last.why != why && now - last.at >= REPEAT_INTERVAL)
+    }
+
+    fn note(&mut self, obstacle: Obstacle, why: String, at: Instant) {
+        self.0.insert(obstacle, Logged { at, why });
+    }
+}
+
 /// Waits with backoff between attempts to connect to a peer, and logs the failures.
 pub(super) struct Redial<'a> {
     peers: &'a Peers,
@@ -67,9 +103,7 @@ pub(super) struct Redial<'a> {
     /// Since when the peer has been refusing connections because it has not verified this member's
     /// address yet ([`End::NotMet`]).
     unmet_since: Option<Instant>,
-    /// The reason and the hint of the last logged dial failure. An identical failure is not logged
-    /// again.
-    last_logged: Option<(String, Option<&'static str>)>,
+    outage: OutageLog,
     /// The end of the grace period in which failed dials are not logged. Members start at slightly
     /// different times, and a broken connection has already been logged.
     quiet_until: Instant,
@@ -86,7 +120,7 @@ impl<'a> Redial<'a> {
             backoff,
             dialled,
             unmet_since: None,
-            last_logged: None,
+            outage: OutageLog::default(),
             quiet_until: dialled + BRIEF_ABSENCE,
         }
     }
@@ -95,13 +129,28 @@ impl<'a> Redial<'a> {
         match end {
             End::NotReached(failure) => {
                 self.unmet_since = None;
-                let is_refused = failure.kind == FailureKind::Refused;
-                self.not_reached(failure.text, is_refused.then_some(LISTEN_HINT));
+                let (obstacle, hint) = match failure.kind {
+                    // A peer that was stopped does not listen, and that needs no hint.
+                    FailureKind::Refused if !self.peer.contact.has_stopped() => {
+                        (Obstacle::NoAnswer, Some(LISTEN_HINT))
+                    }
+                    FailureKind::NoTls | FailureKind::WrongName | FailureKind::UnknownCa => {
+                        (Obstacle::Refusal, None)
+                    }
+                    FailureKind::Refused | FailureKind::Timeout | FailureKind::Other => {
+                        (Obstacle::NoAnswer, None)
+                    }
+                };
+                self.not_reached(obstacle, failure.text, hint);
+            }
+            End::Refused(why) => {
+                self.unmet_since = None;
+                self.not_reached(Obstacle::Refusal, why, None);
             }
             End::NotMet(why) => {
                 let since = *self.unmet_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > FIRST_CONTACT {
-                    self.not_reached(why, Some(OWN_ADDRESS_HINT));
+                    self.not_reached(Obstacle::Refusal, why, Some(OWN_ADDRESS_HINT));
                 }
             }
             End::Broke { why, lived } => {
@@ -110,7 +159,7 @@ impl<'a> Redial<'a> {
                 let why = why.to_string();
                 debug!(peer = self.peer.id.get(), lane = ?self.lane, why, "connection broke");
                 self.quiet_until = Instant::now() + absence;
-                self.last_logged = None;
+                self.outage = OutageLog::default();
                 self.unmet_since = None;
                 if lived >= STABLE_CONNECTION {
                     self.backoff.reset();
@@ -132,20 +181,47 @@ impl<'a> Redial<'a> {
         self.dialled = Instant::now();
     }
 
-    fn not_reached(&mut self, why: String, hint: Option<&'static str>) {
+    fn not_reached(&mut self, obstacle: Obstacle, why: String, hint: Option<&'static str>) {
         self.peers.counters.dials_failed.add();
-        let is_calling = self.peer.is_unproven();
-        let hint = if is_calling { Some(ADDRESS_HINT) } else { hint };
-        let line = (why, hint);
-        let is_expected = Instant::now() < self.quiet_until;
+        let (now, is_calling) = (Instant::now(), self.peer.is_unproven());
+        let (obstacle, hint) = match obstacle {
+            Obstacle::NoAnswer if is_calling => (Obstacle::WrongAddress, Some(ADDRESS_HINT)),
+            _ if is_calling => (obstacle, Some(ADDRESS_HINT)),
+            _ => (obstacle, hint),
+        };
         if self.lane == Lane::Control
-            && (is_calling || !is_expected)
-            && self.last_logged.as_ref() != Some(&line)
+            && (is_calling || now >= self.quiet_until)
+            && self.outage.is_news(obstacle, &why, now)
             && self.peers.log.admits(self.peer.id, Line::NotReached)
         {
             let (peer, addr) = (self.peer.id.get(), self.peer.addr());
-            info!(peer, addr, why = line.0, hint, "peer not reached; retrying");
-            self.last_logged = Some(line);
+            info!(peer, addr, why, hint, "peer not reached; retrying");
+            self.outage.note(obstacle, why, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Obstacle::{NoAnswer, Refusal};
+    use super::*;
+
+    #[test]
+    fn changing_error_text_is_logged_once_a_minute_but_a_new_obstacle_at_once() {
+        let (mut outage, start) = (OutageLog::default(), Instant::now());
+        for (second, obstacle, why, expected) in [
+            (0, NoAnswer, "no route to host", true),
+            (5, NoAnswer, "deadline has elapsed", false),
+            (10, Refusal, "another cluster", true),
+            (59, NoAnswer, "no such name", false),
+            (60, NoAnswer, "no such name", true),
+            (600, NoAnswer, "no such name", false),
+        ] {
+            let now = start + Duration::from_secs(second);
+            assert_eq!(outage.is_news(obstacle, why, now), expected, "after {second} s");
+            if expected {
+                outage.note(obstacle, why.to_owned(), now);
+            }
         }
     }
 }
