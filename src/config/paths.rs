@@ -1,16 +1,19 @@
-//! Refuses a URL in place of a path. The file system takes `s3://bucket/backups` for a local folder
-//! named `s3:`, so the files would never reach the bucket.
+//! Refuses a URL or a remote path in place of a local path. The file system takes
+//! `s3://bucket/backups` for a local folder named `s3:`, so the files would never reach the bucket.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use super::Fault;
 
-const LOCAL_PATH: &str = "a path on this machine, not a URL. Only the archive uses a bucket: see \
+const LOCAL_PATH: &str = "a path on this machine, not a URL or a path on another host. Mount a \
+                          remote directory first. Only the archive uses a bucket: see \
                           RAFT_ARCHIVE_URL in docs/archive.md";
 
-/// Fails if `path` begins like a URL. The error says what was expected.
+/// Fails if `path` begins like a URL or a remote path. The error says what was expected.
 pub(crate) fn refuse_url(path: &Path) -> Result<(), String> {
-    if !is_url(&path.to_string_lossy()) {
+    let text = path.to_string_lossy();
+    if !is_url(&text) && !is_remote(&text) {
         return Ok(());
     }
     let local_files = path.canonicalize().map(|local| {
@@ -31,6 +34,15 @@ fn is_url(text: &str) -> bool {
             && scheme.starts_with(|first: char| first.is_ascii_alphabetic())
             && scheme.chars().all(is_in_scheme)
     })
+}
+
+/// Whether `text` names a path on another host, as `scp` and `mount` spell it: `user@host:path`, or
+/// an IP address followed by `:/`.
+fn is_remote(text: &str) -> bool {
+    let first = text.split('/').next().unwrap_or_default();
+    let has_user = first.split_once('@').is_some_and(|(_, rest)| rest.contains(':'));
+    let host = text.split_once(":/").map(|(host, _)| host.trim_matches(['[', ']']));
+    has_user || host.is_some_and(|host| host.parse::<IpAddr>().is_ok())
 }
 
 /// Builds the configuration error for `url`. The error omits the URL's user, password and query,
@@ -56,6 +68,20 @@ mod tests {
         }
         for path in ["/a/s3://b", "./s3://b", "a/b:/c", "node1:2379", "14:02/a", "C:/data", "s3"] {
             assert_eq!(refuse_url(path.as_ref()), Ok(()), "{path}");
+        }
+    }
+
+    #[test]
+    fn path_on_another_host_is_refused_but_a_local_name_with_an_at_sign_is_not() {
+        for remote in ["ann@host:/b", "ann@10.0.0.5:b/c", "nas:/b", "10.0.0.5:/b", "[::1]:/b"] {
+            assert!(
+                refuse_url(remote.as_ref()).is_err_and(|why| why.contains("Mount")),
+                "{remote}"
+            );
+        }
+        for local in ["/home/ann@host:/b", "./ann@host:/b", "ann@host/b", "a@b/14:02", "10.0.0.5/b"]
+        {
+            assert_eq!(refuse_url(local.as_ref()), Ok(()), "{local}");
         }
     }
 
