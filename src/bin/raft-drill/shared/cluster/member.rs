@@ -55,9 +55,15 @@ pub struct Member {
     pub with_parent: bool,
 }
 
-/// Parses `NAME=VALUE`.
-pub fn variable(raw: &str) -> Result<(String, String), &'static str> {
+/// Parses `NAME=VALUE`. Refuses the misspelt name of a member's variable, which a member would
+/// ignore. Other names pass, because a member also reads those of libraries, such as `AWS_REGION`.
+pub fn variable(raw: &str) -> Result<(String, String), String> {
     let (name, value) = raw.split_once('=').ok_or("write NAME=VALUE")?;
+    let upper = name.trim_start_matches('-').to_ascii_uppercase().replace('-', "_");
+    let meant = format!("RAFT_{}", upper.strip_prefix("RAFT_").unwrap_or(&upper));
+    if meant != name && raft_node::config::VARIABLES.iter().any(|known| known.name == meant) {
+        return Err(format!("a member ignores {name}: write {meant}"));
+    }
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -172,5 +178,21 @@ impl Member {
             set_parent_process_death_signal(Some(Signal::KILL)).map_err(|why| why.to_string())?;
         }
         Err(format!("{}: {}", self.binary.display(), self.command()?.exec()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn set_refuses_a_members_variable_without_its_prefix_but_passes_other_names() {
+        for name in ["ELECTION_TIMEOUT_MIN_MS", "raft_election_timeout_min_ms"] {
+            let why = variable(&format!("{name}=500")).expect_err(name);
+            assert!(why.ends_with("write RAFT_ELECTION_TIMEOUT_MIN_MS"), "{why}");
+        }
+        for name in ["RAFT_ELECTION_TIMEOUT_MIN_MS", "AWS_REGION", "ETCD_ELECTION_TIMEOUT"] {
+            assert_eq!(variable(&format!("{name}=a=b")), Ok((name.to_owned(), "a=b".to_owned())));
+        }
     }
 }
