@@ -121,6 +121,7 @@ impl Consensus {
         let imports = import::service(identity);
         let token_hash = Token::of(config, identity).map(|token| token.0);
         let has_archive = config.archiving.is_some();
+        let lateness = lateness(config, &driver.metrics);
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
@@ -175,8 +176,7 @@ impl Consensus {
                     _ = ended => {}
                 }
                 serving.abort();
-                transport.calls().announce_stop().await;
-                transport.close();
+                disconnect(&transport, lateness()).await;
             });
             end_runtime(runtime);
         })?;
@@ -189,6 +189,22 @@ impl Consensus {
         let _ = self.end.send(());
         drop(self.thread.join());
     }
+}
+
+/// Returns a function that tells by how much late heartbeats have lengthened the election timeout.
+fn lateness(config: &NodeConfig, metrics: &Metrics) -> impl Fn() -> Duration + use<> {
+    let in_force = metrics.election_timeout_seconds.clone();
+    let configured = Duration::from_millis(config.election_timeout_min_ms);
+    move || Duration::from_secs_f64(in_force.get()).saturating_sub(configured)
+}
+
+/// Announces the stop to the peers, and closes the connections. Peers that are late need that much
+/// longer to read the announcement, and would otherwise see a crash.
+async fn disconnect(transport: &transport::Transport, lateness: Duration) {
+    const LATENESS_MAX: Duration = Duration::from_secs(1);
+    transport.calls().announce_stop().await;
+    tokio::time::sleep(lateness.min(LATENESS_MAX)).await;
+    transport.close();
 }
 
 /// The settings of the transport.
