@@ -8,6 +8,7 @@ use crate::api;
 use crate::api::admin;
 use crate::config::NodeConfig;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
+use crate::node::status::log_terms::TermStarts;
 use crate::node::{
     EngineConfig, LessorConfig, Limits, MatchIndexes, Member, Status, clock, driver,
 };
@@ -184,6 +185,7 @@ pub(super) fn first_status(config: &NodeConfig, node_id: NodeId, cluster_id: u64
         commit: Index::default(),
         applied: Index::default(),
         last_index: Index::default(),
+        term_starts: TermStarts::default(),
         log_bytes: 0,
         match_indexes: MatchIndexes::default(),
         proposals_pending: 0,

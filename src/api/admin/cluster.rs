@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::handlers::{ClusterView, MemberView, Outage, Overview};
 use crate::node::status::load::CountedSample;
+use crate::node::status::log_terms::LogOutline;
 use crate::node::{CallSample, MemberReport, TimelineEvent, clock};
 use crate::raft::NodeId;
 use crate::telemetry::metrics::ArchiveReport;
@@ -84,6 +85,7 @@ struct Report {
     applied_index: u64,
     uptime_ms: u64,
     log_bytes: u64,
+    log: Option<LogOutline>,
     /// On a leader: the match index of each member.
     match_indexes: BTreeMap<String, u64>,
     revision: i64,
@@ -212,6 +214,7 @@ fn report_view(report: &MemberReport) -> Report {
         applied_index: report.applied_index.0,
         uptime_ms: report.uptime.as_millis() as u64,
         log_bytes: report.log_bytes,
+        log: report.conditions.log.clone(),
         match_indexes: match_indexes.map(|(id, index)| (id.to_string(), index.0)).collect(),
         revision: report.revision,
         data_bytes: report.data_bytes,

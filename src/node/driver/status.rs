@@ -56,6 +56,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             commit: raft.committed(),
             applied: self.engine.applied(),
             last_index: raft.last_index(),
+            term_starts: self.term_starts.clone(),
             log_bytes: self.engine.log_bytes(),
             match_indexes: Arc::clone(&self.match_indexes),
             proposals_pending: self.engine.proposals_pending(),

@@ -10,6 +10,8 @@ use crate::telemetry::metrics::ArchiveReport;
 
 use crate::node::replica_lag::ReplicaLag;
 
+use super::log_terms::LogOutline;
+
 /// The state of a member's disk, data, certificates and backups.
 ///
 /// Members exchange this as JSON in the metadata of a report (ADR 44). So fields must not be
@@ -41,6 +43,7 @@ pub struct Conditions {
     /// The bytes received so far of an incoming snapshot.
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
+    pub(crate) log: Option<LogOutline>,
     /// For each port, the first expiry of a certificate that it needs, in seconds since 1970.
     pub(crate) certificates: BTreeMap<String, i64>,
     /// For each port whose first expiry is a CA's, the subject of that CA.

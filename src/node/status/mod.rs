@@ -4,6 +4,7 @@ pub(crate) mod conditions;
 pub mod entry_times;
 pub(crate) mod leader_changes;
 pub mod load;
+pub mod log_terms;
 pub mod members;
 pub(crate) mod report;
 pub mod timeline;
@@ -43,6 +44,8 @@ pub struct Status {
     pub applied: Index,
     /// The last index in the log.
     pub last_index: Index,
+    /// The terms of the log's entries, as of the latest tick.
+    pub term_starts: log_terms::TermStarts,
     /// The size of the log since the latest snapshot, in bytes.
     pub log_bytes: u64,
     /// The followers' match indexes, as of the latest tick. Empty unless this member leads.
@@ -174,6 +177,7 @@ impl Status {
             commit: Index(0),
             applied: Index(0),
             last_index: Index(0),
+            term_starts: log_terms::TermStarts::default(),
             log_bytes: 0,
             match_indexes: MatchIndexes::default(),
             proposals_pending: 0,

@@ -33,6 +33,7 @@ const FILES: &[(&str, &str)] = &files![
     "cluster/axis.js",
     "cluster/history.js",
     "cluster/lanes.js",
+    "cluster/logs.js",
     "cluster/plots.js",
     "cluster/view.js",
     "console.css",

@@ -71,6 +71,7 @@ impl<S> Handle<S> {
                 lacks_data: status.lacks_data,
                 is_intact: status.is_intact,
                 halted_before: status.halted_before.map(|index| index.0),
+                log: Some(status.term_starts.outline(status.last_index)),
                 replica_lag: self.replica_lag(),
                 rank: self.leadership.rank(),
                 ..self.conditions().clone()

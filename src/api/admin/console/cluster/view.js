@@ -1,4 +1,4 @@
-// The view of the cluster: its members, who led when, and the load.
+// The view of the cluster: its members, their logs, who led when, and the load.
 
 import { h, redraw } from "../lib/dom.js";
 import {
@@ -8,6 +8,7 @@ import { clock, counted, duration, grouped, listed, millis, size } from "../lib/
 import { choice, facts } from "../lib/widgets.js";
 import { historyOf, summary, wording } from "./history.js";
 import { lanes, legend } from "./lanes.js";
+import { logs } from "./logs.js";
 import { plots } from "./plots.js";
 
 /** @import { Cluster, Member } from "../lib/feed.js" */
@@ -181,6 +182,7 @@ export function clusterView(cluster) {
     h("section.cards", { "aria-label": "Members" },
       cluster.members.map((member) => card(cluster, member))),
     archiveLine(cluster),
+    logs(cluster, width),
     h("section.card", { id: "timeline" },
       h("header", {}, h("h2", {}, "Leadership"), legend(),
         choice("Time span", names, spanName, (name) => { spanName = name; redraw(); })),

@@ -25,6 +25,7 @@ import { duration } from "./format.js";
  * @property {number} applied_index
  * @property {number} uptime_ms
  * @property {number} log_bytes
+ * @property {{last_index: number, term_starts: [index: number, term: number][]} | null} [log]
  * @property {Record<string, number | undefined>} match_indexes
  * @property {string} revision
  * @property {number} data_bytes
