@@ -45,7 +45,6 @@ pub async fn timeline_shows_a_leader_crash_within_a_second() {
         if is_in_time { Ok(()) } else { Err(format!("the page showed it after {delay_ms} ms")) }
     })
     .await;
-    browser.run("document.querySelector('.election').open = true").await;
-    browser.shows(".steps", "wins with the votes of node").await;
+    browser.shows(".steps", "with the votes of node").await;
     browser.shows(LANES, "leader, then unreachable, then").await;
 }

@@ -175,6 +175,14 @@ impl Reporter {
 
     /// Logs a change of role, term or leader from `before` to `after`.
     pub fn transition(&mut self, before: SoftState, after: SoftState, now: Instant) {
+        self.role_and_leader(before, after, now);
+        // Only a campaign makes a member a candidate in a new term.
+        if after.role == Role::Candidate && after.term > before.term {
+            self.timeline.add(after.term, "campaigns".to_owned());
+        }
+    }
+
+    fn role_and_leader(&mut self, before: SoftState, after: SoftState, now: Instant) {
         let cause = self.cause.take();
         let (old_term, term) = (before.term.0, after.term.0);
         let (from, to) = (before.role.as_str(), after.role.as_str());

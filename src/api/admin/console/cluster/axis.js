@@ -52,7 +52,8 @@ function timeLabel(at, step) {
  * Grid lines from `top` to `bottom`, with labels below.
  * @param {Interval} span
  * @param {{top: number, bottom: number, width: number}} box in pixels
- * @param {number} [origin] labels count from this time; without it they are times of day
+ * @param {number} [origin] labels begin at and count from this time; without it they are times of
+ *   day
  */
 export function timeAxis(span, { top, bottom, width }, origin) {
   const length = span.to - span.from;
@@ -66,7 +67,8 @@ export function timeAxis(span, { top, bottom, width }, origin) {
     const text = origin === undefined ? timeLabel(at, step)
       : step < SECOND ? `${at - origin} ms` : `${(at - origin) / SECOND} s`;
     ticks.push(h("line.grid", { x1: x, x2: x, y1: top, y2: bottom }),
-      margin > 3.2 * text.length && h("text.tick", { x, y: bottom + 16 }, text));
+      at >= (origin ?? at) && margin > 3.2 * text.length
+        && h("text.tick", { x, y: bottom + 16 }, text));
   }
   return h("g", {}, ticks);
 }

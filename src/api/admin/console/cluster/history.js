@@ -4,7 +4,7 @@
 // Events are sentences that `node::status` writes. Their wording is the same in all releases.
 
 import { nameOf } from "../lib/feed.js";
-import { listed, millis } from "../lib/format.js";
+import { grouped, listed, millis } from "../lib/format.js";
 
 /** @import { Cluster, Member } from "../lib/feed.js" */
 /**
@@ -17,7 +17,8 @@ import { listed, millis } from "../lib/format.js";
  * @property {string} [leader] the leader that the member follows or has lost
  * @property {number} [ms] the time without a leader, or without writes
  * @property {string} [why]
- * @property {Step} [before] the member's previous step
+ * @property {Step} [before] the member's previous step, other than a campaign
+ * @property {Step[]} campaigns the member's campaigns since `before`
  */
 /**
  * @typedef {object} Election
@@ -29,11 +30,14 @@ import { listed, millis } from "../lib/format.js";
  * @property {"transfer" | "quorum" | "connection" | "timeout" | "unknown"} cause
  * @property {Step[]} steps
  */
-/** @typedef {"leader" | "follower" | "leaderless" | "unreachable" | "stopped"} Role */
+/**
+ * @typedef {"leader" | "follower" | "candidate" | "leaderless" | "unreachable" | "stopped"} Role
+ */
 /** @typedef {{role: Role, from: number, to: number}} Period */
 
 const SENTENCES = Object.entries({
   starts: /^starts$/,
+  campaigns: /^campaigns$/,
   leads: /^leads(?: after (?<ms>\d+) ms without a leader)?: (?<why>.*)$/,
   follows: /^follows member (?<leader>\d+)(?: after (?<ms>\d+) ms without a leader)?$/,
   lost: /^lost its leader, member (?<leader>\d+): (?<why>.*)$/,
@@ -58,9 +62,10 @@ function stepsOf(member) {
   for (const { at_ms: at, term, text } of member.report?.events ?? []) {
     const [kind, pattern] = SENTENCES.find(([, form]) => form.test(text)) ?? ["other", /^/];
     const { leader, ms, why } = pattern.exec(text)?.groups ?? {};
-    const before = steps.at(-1);
+    const last = steps.findLastIndex((step) => step.kind !== "campaigns");
     steps.push({
-      kind, member: member.id, at, term, text, leader, why, before, ms: ms ? Number(ms) : undefined,
+      kind, member: member.id, at, term, text, leader, why, ms: ms ? Number(ms) : undefined,
+      before: steps[last], campaigns: steps.slice(last + 1),
     });
   }
   return steps;
@@ -88,7 +93,8 @@ function electionOf(steps, first) {
   const gap = measure && { from: measure.at - (measure.ms ?? 0), to: measure.at };
   const [cause] = CAUSES.find(([, words]) => losses.some(({ why }) => why?.startsWith(words)))
     ?? ["unknown"];
-  const parts = new Set([...losses, ...observers, commit]);
+  const campaigns = observers.flatMap((step) => step.campaigns);
+  const parts = new Set([...losses, ...campaigns, ...observers, commit]);
   return {
     term,
     leader: won.leader ?? won.member,
@@ -111,7 +117,8 @@ function outagesOf({ outages, silent_ms: silentMs, stopped }, own, now) {
   /** @type {(isStop: boolean) => Role} */
   const roleOf = (isStop) => (isStop ? "stopped" : "unreachable");
   const ended = outages.map(({ from_ms: from, to_ms: to, stopped: isStop }) => {
-    const during = own.filter(({ at, kind }) => at > from && at < to && kind !== "lost");
+    const during = own.filter(({ at, kind }) =>
+      at > from && at < to && !["lost", "campaigns"].includes(kind));
     const back = during.find(({ kind }) => kind === "starts") ?? during[0];
     return { from, to: back?.at ?? to, role: roleOf(isStop) };
   });
@@ -134,6 +141,7 @@ function periodsOf(member, own, elections, now) {
     if (kind === "leads" || leader === member.id && kind === "follows") {
       changes.push({ at, role: "leader" });
     } else if (kind === "follows") changes.push({ at, role: "follower" });
+    else if (kind === "campaigns") changes.push({ at, role: "candidate" });
     else if (kind === "lost" || kind === "starts") changes.push({ at, role: "leaderless" });
   }
   // Infer from the other members' records the role changes that this member has no record of.
@@ -221,15 +229,26 @@ export function summary({ leader, former, cause, term }, name) {
  * @param {Step} step
  * @param {History["name"]} name
  */
-export function wording({ kind, member, leader, why = "", ms = 0, text }, name) {
+export function wording({ kind, member, term, leader, why = "", ms = 0, text }, name) {
   const ids = /[\d,]+$/.exec(why)?.[0] ?? "";
   const names = listed(ids.split(",").map(name));
-  const because = why.startsWith("higher term") ? `${names} began a new term`
-    : why.replace(/[\d,]+$/, names);
+  const old = name(leader);
+  const losses = {
+    "leadership transfer": `accepts the offer of ${old}`,
+    "higher term": `${leader === member ? "steps down, because it " : ""}learns of term `
+      + `${grouped(term)} from ${names}`,
+    "connection to the leader lost": `loses its connection to ${old}`,
+    "election timeout": `hears nothing from ${old} for an election timeout`,
+  };
+  const loss = Object.entries(losses).find(([cause]) => why.startsWith(cause))?.[1]
+    ?? `${leader === member ? "steps down" : `loses its leader ${old}`}: `
+      + why.replace(/[\d,]+$/, names);
   const words = {
-    leads: ids ? `wins with the votes of ${names}` : "leads",
-    follows: `follows ${name(leader)}`,
-    lost: `${leader === member ? "steps down" : `gives up on ${name(leader)}`}: ${because}`,
+    campaigns: `becomes a candidate: it raises the term from ${grouped(term - 1)} to `
+      + `${grouped(term)}, and asks for votes`,
+    leads: ids ? `wins term ${grouped(term)} with the votes of ${names}` : "leads",
+    follows: `follows ${old}`,
+    lost: loss,
     commits: `commits its first entry: writes resume after ${millis(ms)}`,
   }[kind];
   return `${name(member)} ${words ?? text}`;

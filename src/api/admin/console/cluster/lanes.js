@@ -10,8 +10,8 @@ import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 
 /** @type {Record<string, string>} */
 const ROLES = {
-  leader: "leader", follower: "follower", leaderless: "no leader", unreachable: "unreachable",
-  stopped: "stopped",
+  leader: "leader", follower: "follower", candidate: "candidate", leaderless: "no leader",
+  unreachable: "unreachable", stopped: "stopped",
 };
 
 /** @param {Period} period */

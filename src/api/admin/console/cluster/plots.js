@@ -2,8 +2,9 @@
 
 import { act, h } from "../lib/dom.js";
 import { copyButton } from "../lib/export.js";
-import { SAMPLE_MS, isReachable } from "../lib/feed.js";
-import { clock, grouped, millis } from "../lib/format.js";
+import { SAMPLE_MS, hasLeader, isReachable, nameOf } from "../lib/feed.js";
+import { clock, grouped, listed, millis } from "../lib/format.js";
+import { folding } from "../lib/widgets.js";
 import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 
 /** @import { Calls, Cluster, Sample } from "../lib/feed.js" */
@@ -182,29 +183,34 @@ function figure({ title, scale, show, series }, points, gaps, span, width) {
     }))));
 }
 
-/**
- * Says how to fill the plots, while they are nearly empty.
- * @param {Point[]} points
- */
-function loadHint(points) {
-  const samples = points.flatMap((point) => point.samples);
-  const calls = sum(samples.map((one) => one.reads.calls + one.writes.calls + one.failed_calls));
-  return calls < IDLE_CALLS && h("div.buttons", { id: "load-hint" },
-    h("p.faint.small", {}, "The cluster is nearly idle. This command fills the plots for a minute, "
-      + "unless logins are on, and leaves 100 keys under load/. For the compose cluster, put ",
-    h("code", {}, "docker exec node2"), " before the command."),
-    h("code.command", {}, LOAD_COMMAND),
-    copyButton("Copy the command that starts a load", () => LOAD_COMMAND, "Copy"));
-}
+/** Says how to fill the plots. */
+const loadHint = () => h("div.buttons", { id: "load-hint" },
+  h("p.faint.small", {}, "This command fills the plots for a minute, unless logins are on, and "
+    + "leaves 100 keys under load/. For the compose cluster, put ",
+  h("code", {}, "docker exec node2"), " before the command."),
+  h("code.command", {}, LOAD_COMMAND),
+  copyButton("Copy the command that starts a load", () => LOAD_COMMAND, "Copy"));
+
+/** @type {Map<string, boolean>} Whether the user has unfolded or folded the plots. */
+const unfolded = new Map();
 
 /**
+ * The plots, which are folded away while the cluster is idle.
  * @param {Cluster} cluster
  * @param {Mark[]} gaps the times without writes
  * @param {Interval} span
  */
 export function plots(cluster, gaps, span) {
   const points = pointsOf(cluster, span);
+  const samples = points.flatMap((point) => point.samples);
+  const isIdle = sum(samples.map(({ reads, writes }) => reads.calls + writes.calls)) < IDLE_CALLS
+    && samples.every((sample) => sample.failed_calls === 0);
+  const away = cluster.members.filter((member) => !isReachable(member) && !member.stopped);
   const width = document.querySelector(".plot > svg")?.clientWidth || 280;
-  return [loadHint(points),
-    h("div.cards", {}, PLOTS.map((plot) => figure(plot, points, gaps, span, width)))];
+  return h("details", { id: "plots", ...folding(unfolded, "plots", !isIdle) },
+    h("summary", {}, isIdle ? "Requests: the cluster is nearly idle" : "Requests"),
+    isIdle && hasLeader() && loadHint(),
+    away.length > 0 && h("p.faint.small", {},
+      `The plots lack any requests to ${listed(away.map(nameOf))} since the last contact.`),
+    h("div.cards", {}, PLOTS.map((plot) => figure(plot, points, gaps, span, width))));
 }

@@ -4,8 +4,8 @@ import { h, redraw } from "../lib/dom.js";
 import {
   SAMPLES_MAX, SAMPLE_MS, hasLeader, isReachable, leaderOf, nameOf, ownName, ownOf, stateOf, urlOf,
 } from "../lib/feed.js";
-import { clock, counted, duration, grouped, listed, millis, size } from "../lib/format.js";
-import { choice, facts } from "../lib/widgets.js";
+import { clock, counted, duration, grouped, millis, size } from "../lib/format.js";
+import { choice, facts, folding } from "../lib/widgets.js";
 import { historyOf, summary, wording } from "./history.js";
 import { lanes, legend } from "./lanes.js";
 import { logs } from "./logs.js";
@@ -25,8 +25,8 @@ const HARMLESS_MS = 1000;
 let spanName = "15 min";
 let showsAll = false;
 
-/** @type {Set<number>} The terms of the elections that are unfolded. */
-const unfolded = new Set();
+/** @type {Map<number, boolean>} By term, whether the user has unfolded or folded an election. */
+const unfolded = new Map();
 
 /**
  * Describes the gap in writes during an election. After a failure, the gap is an upper bound: it
@@ -113,12 +113,13 @@ function closeUp(election, history, width) {
   const to = Math.max(gap?.to ?? at, steps.at(-1)?.at ?? at);
   const margin = Math.max((to - from) / 4, 4);
   const marks = gap ? [{ ...gap, label: pauseOf(election), isHarmless: isHarmless(election) }] : [];
-  const line = (/** @type {number} */ time, /** @type {string} */ text) =>
-    h("li", {}, h("span.faint", {}, `${grouped(time - from)} ms`), h("span", {}, text));
+  // No step is shown before the origin. Times are rounded, and come from different clocks.
+  const line = (/** @type {number} */ time, /** @type {string} */ text) => h("li", {},
+    h("span.faint", {}, `${grouped(Math.max(time - from, 0))} ms`), h("span", {}, text));
   return h("div.close-up", {},
     lanes(history.lanes, marks, { from: from - margin, to: to + margin }, width, from),
     h("ol.steps", {},
-      gap && line(from, cause === "transfer" ? `${history.name(former)} transfers leadership`
+      gap && line(from, cause === "transfer" ? `${history.name(former)} offers its leadership`
         : `last contact with ${history.name(former)} as the leader`),
       steps.map((step) => line(step.at, wording(step, history.name)))));
 }
@@ -130,18 +131,14 @@ function closeUp(election, history, width) {
  */
 function electionRow(election, history, width) {
   const { term, at, gap } = election;
-  const ontoggle = (/** @type {ToggleEvent} */ { newState }) => {
-    if (newState === "open") unfolded.add(term);
-    else unfolded.delete(term);
-    redraw();
-  };
-  return h("details.election", { key: term, open: unfolded.has(term), ontoggle },
+  const props = folding(unfolded, term, election === history.elections.at(-1));
+  return h("details.election", { key: term, ...props },
     h("summary", {},
       h("time.faint", { datetime: new Date(at).toISOString() }, clock(at)),
       h("span.what", {}, summary(election, history.name)),
       gap && h("span.pause", { class: isHarmless(election) && "calm" }, pauseOf(election)),
       h("span.faint.term", {}, `term ${grouped(term)}`)),
-    unfolded.has(term) && closeUp(election, history, width));
+    props.open && closeUp(election, history, width));
 }
 
 /**
@@ -175,7 +172,6 @@ export function clusterView(cluster) {
   const width = document.querySelector("#timeline .lanes")?.clientWidth || innerWidth - 80;
   const elections = [...history.elections].reverse();
   const hidden = showsAll ? 0 : Math.max(elections.length - ELECTIONS_SHOWN, 0);
-  const away = cluster.members.filter((member) => !isReachable(member) && !member.stopped);
   const names = /** @type {(keyof SPANS)[]} */ (Object.keys(SPANS));
   return h("div.stack", {},
     h("h1.unseen", {}, "Cluster"),
@@ -191,8 +187,5 @@ export function clusterView(cluster) {
         .map((election) => electionRow(election, history, width))),
       hidden > 0 && h("button.quiet", { onclick: () => { showsAll = true; redraw(); } },
         `Show ${counted(hidden, "earlier election")}`)),
-    h("section.stack.close", { "aria-label": "Requests" },
-      away.length > 0 && h("p.faint.small", {},
-        `The plots lack any requests to ${listed(away.map(nameOf))} since the last contact.`),
-      plots(cluster, gaps, spanOf(Math.min(SPANS[spanName], SPANS["15 min"])))));
+    plots(cluster, gaps, spanOf(Math.min(SPANS[spanName], SPANS["15 min"]))));
 }

@@ -140,6 +140,7 @@ export function stateOf(member, leads) {
   if (report.shutting_down) return ["stopping", "warn"];
   if (member.replica) return report.ready ? ["replica", "calm"] : ["replica, not ready", "warn"];
   if (learner) return ["learner", "calm"];
+  if (report.role === "candidate") return ["candidate", "warn"];
   if (!report.ready) return ["not ready", "warn"];
   return [report.role, leads ? "good" : "calm"];
 }

@@ -1,6 +1,6 @@
 // Parts of the page that several views use.
 
-import { h, patch } from "./dom.js";
+import { act, h, patch } from "./dom.js";
 import { reason } from "./format.js";
 
 /** @import { Child } from "./dom.js" */
@@ -61,4 +61,20 @@ export function confirmChange({ title, effects, verb, destroys = false, warning 
   ]);
   draw(warning, false);
   dialog.showModal();
+}
+
+/**
+ * The properties of a `details` element that follows `isOpenByDefault` until the user toggles it.
+ * @template Key
+ * @param {Map<Key, boolean>} chosen what the user has chosen, by key
+ * @param {Key} key
+ * @param {boolean} isOpenByDefault
+ */
+export function folding(chosen, key, isOpenByDefault) {
+  const open = chosen.get(key) ?? isOpenByDefault;
+  // The browser also reports the toggles that drawing causes, and those are not the user's choice.
+  const ontoggle = act((/** @type {ToggleEvent} */ { newState }) => {
+    if ((newState === "open") !== open) chosen.set(key, !open);
+  });
+  return { open, ontoggle };
 }
