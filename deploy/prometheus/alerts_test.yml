@@ -126,14 +126,14 @@ tests:
           - exp_labels: {job: raft-node, severity: critical}
             exp_annotations:
               runbook: "docs/runbooks.md#raftquorumatrisk"
-              summary: "2 members answer, just a majority: the next loss stops writes"
+              summary: "2 members work, just a majority: the next loss stops writes"
       - eval_time: 12m
         alertname: RaftQuorumLost
         exp_alerts:
           - exp_labels: {job: raft-node, severity: critical}
             exp_annotations:
               runbook: "docs/runbooks.md#raftquorumlost"
-              summary: "1 members answer, fewer than a majority: no writes"
+              summary: "1 members work, fewer than a majority: no writes"
       - eval_time: 12m
         alertname: RaftMemberWithoutLeader
         exp_alerts:
@@ -208,7 +208,7 @@ tests:
           - exp_labels: {job: raft-node, instance: a, port: peer, severity: warning}
             exp_annotations:
               runbook: "docs/runbooks.md#raftcertificateexpires"
-              summary: "a: the certificate of the peer port expires in 2d 0h 0m 0s"
+              summary: "a: a certificate or CA of the peer port expires in 2d 0h 0m 0s"
 
   - name: a member behind, and one that is cut off from another
     interval: 15s
@@ -325,6 +325,15 @@ tests:
           grpc_server_handling_seconds_bucket{job="raft-node", instance="a",
           grpc_type="unary", grpc_method="Put", le="+Inf"}
         values: '0+50x80'
+      # A second slow method raises no second alert.
+      - series: >-
+          grpc_server_handling_seconds_bucket{job="raft-node", instance="a",
+          grpc_type="unary", grpc_method="Txn", le="0.5"}
+        values: '0+50x80'
+      - series: >-
+          grpc_server_handling_seconds_bucket{job="raft-node", instance="a",
+          grpc_type="unary", grpc_method="Txn", le="+Inf"}
+        values: '0+50x80'
       # To wait for a lock is no fault.
       - series: >-
           grpc_server_handling_seconds_bucket{job="raft-node", instance="a",
@@ -348,10 +357,10 @@ tests:
       - eval_time: 15m
         alertname: RaftRequestsSlow
         exp_alerts:
-          - exp_labels: {job: raft-node, instance: a, grpc_method: Put, severity: warning}
+          - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
               runbook: "docs/runbooks.md#raftrequestsslow"
-              summary: "a: Put takes 995ms (p99)"
+              summary: "a: the slowest kind of call takes 995ms (p99)"
       - eval_time: 15m
         alertname: RaftRequestsFail
         exp_alerts:
@@ -468,3 +477,78 @@ tests:
             exp_annotations:
               runbook: "docs/runbooks.md#raftreplicabehind"
               summary: "replica d is down or far behind"
+
+  - name: the disk of one member of three hangs, then that of another, then all
+    interval: 15s
+    input_series:
+      - {series: 'up{job="raft-node", instance="a"}', values: '1x80'}
+      - {series: 'up{job="raft-node", instance="b"}', values: '1x80'}
+      - {series: 'up{job="raft-node", instance="c"}', values: '1x80'}
+      - {series: 'raft_node_disk_hung{job="raft-node", instance="a"}', values: '0x20 1x60'}
+      - {series: 'raft_node_disk_hung{job="raft-node", instance="b"}', values: '0x40 1x40'}
+      - {series: 'raft_node_disk_hung{job="raft-node", instance="c"}', values: '0x60 1x20'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftQuorumAtRisk}
+      - {eval_time: 9m, alertname: RaftQuorumLost}
+      - eval_time: 9m
+        alertname: RaftQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: raft-node, severity: critical}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftquorumatrisk"
+              summary: "2 members work, just a majority: the next loss stops writes"
+      - eval_time: 19m
+        alertname: RaftQuorumLost
+        exp_alerts:
+          - exp_labels: {job: raft-node, severity: critical}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftquorumlost"
+              summary: "0 members work, fewer than a majority: no writes"
+
+  - name: a second cluster, a backup that hangs, and a revocation list that ends
+    interval: 15s
+    input_series:
+      - series: >-
+          raft_node_findings{job="raft-node", instance="a", kind="second-cluster",
+          severity="critical"}
+        values: '0x40 1x40'
+      - series: >-
+          raft_node_findings{job="raft-node", instance="b", kind="second-cluster",
+          severity="critical"}
+        values: '0x40 2x40'
+      # A scrape during an election, and a warning, are not critical.
+      - series: >-
+          raft_node_findings{job="raft-node", instance="a", kind="no-leader", severity="critical"}
+        values: '0x19 1 0x60'
+      - series: >-
+          raft_node_findings{job="raft-node", instance="a", kind="versions", severity="warning"}
+        values: '3x80'
+      - series: 'raft_node_task_overdue_seconds{job="raft-node", instance="a", task="backup"}'
+        values: '0x40 7200x40'
+      - series: 'raft_node_crl_expiry_timestamp_seconds{job="raft-node", instance="a", port="peer"}'
+        values: '600x80'
+    alert_rule_test:
+      - {eval_time: 5m, alertname: RaftCriticalFinding}
+      - {eval_time: 5m, alertname: RaftTaskOverdue}
+      - {eval_time: 5m, alertname: RaftRevocationListExpired}
+      - eval_time: 15m
+        alertname: RaftCriticalFinding
+        exp_alerts:
+          - exp_labels: {job: raft-node, kind: second-cluster, severity: critical}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftcriticalfinding"
+              summary: "raft-node doctor reports second-cluster"
+      - eval_time: 15m
+        alertname: RaftTaskOverdue
+        exp_alerts:
+          - exp_labels: {job: raft-node, instance: a, task: backup, severity: warning}
+            exp_annotations:
+              runbook: "docs/runbooks.md#rafttaskoverdue"
+              summary: "a: no backup has succeeded for 2h 0m 0s"
+      - eval_time: 15m
+        alertname: RaftRevocationListExpired
+        exp_alerts:
+          - exp_labels: {job: raft-node, instance: a, port: peer, severity: warning}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftrevocationlistexpired"
+              summary: "a: the peer port's revocation list is old"

@@ -7,27 +7,32 @@
 groups:
   - name: raft-node-cluster
     rules:
+      # A voter counts if it answers and its disk takes writes. Releases before 0.6 lack that gauge.
       - alert: RaftQuorumLost
         expr: >-
-          sum by (job) (up{job="raft-node", role!="replica"})
+          sum by (job) (up{job="raft-node", role!="replica"}
+          - on (job, instance) raft_node_disk_hung{job="raft-node"}
+          or on (job, instance) up{job="raft-node", role!="replica"})
           < floor(count by (job) (up{job="raft-node", role!="replica"}) / 2) + 1
         for: 15s
         labels: {severity: critical}
         annotations:
           runbook: "docs/runbooks.md#raftquorumlost"
-          summary: "{{ $value }} members answer, fewer than a majority: no writes"
+          summary: "{{ $value }} members work, fewer than a majority: no writes"
 
       # The next loss stops writes. A cluster of one or two is always there, and says nothing.
       - alert: RaftQuorumAtRisk
         expr: >-
-          (sum by (job) (up{job="raft-node", role!="replica"})
+          (sum by (job) (up{job="raft-node", role!="replica"}
+          - on (job, instance) raft_node_disk_hung{job="raft-node"}
+          or on (job, instance) up{job="raft-node", role!="replica"})
           == floor(count by (job) (up{job="raft-node", role!="replica"}) / 2) + 1)
           and count by (job) (up{job="raft-node", role!="replica"}) > 2
         for: 2m
         labels: {severity: critical}
         annotations:
           runbook: "docs/runbooks.md#raftquorumatrisk"
-          summary: "{{ $value }} members answer, just a majority: the next loss stops writes"
+          summary: "{{ $value }} members work, just a majority: the next loss stops writes"
 
       - alert: RaftMemberWithoutLeader
         expr: etcd_server_has_leader{job="raft-node", role!="replica"} == 0
@@ -64,6 +69,15 @@ groups:
         annotations:
           runbook: "docs/runbooks.md#raftalarm"
           summary: "alarm {{ $labels.alarm }} is raised"
+
+      # Whatever `raft-node doctor` calls critical. The wait covers a start and an election.
+      - alert: RaftCriticalFinding
+        expr: max by (job, kind) (raft_node_findings{job="raft-node", severity="critical"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          runbook: "docs/runbooks.md#raftcriticalfinding"
+          summary: "raft-node doctor reports {{ $labels.kind }}"
 
   - name: raft-node-members
     rules:
@@ -130,7 +144,26 @@ groups:
         annotations:
           runbook: "docs/runbooks.md#raftcertificateexpires"
           summary: >-
-            {{ $labels.instance }}: the certificate of the {{ $labels.port }} port expires in
+            {{ $labels.instance }}: a certificate or CA of the {{ $labels.port }} port expires in
+            {{ $value | humanizeDuration }}
+
+      # Lists are often renewed just before their end, and an expired list still applies.
+      - alert: RaftRevocationListExpired
+        expr: raft_node_crl_expiry_timestamp_seconds{job="raft-node"} < time()
+        labels: {severity: warning}
+        annotations:
+          runbook: "docs/runbooks.md#raftrevocationlistexpired"
+          summary: "{{ $labels.instance }}: the {{ $labels.port }} port's revocation list is old"
+
+      # A task that hangs never fails, so the member judges each by the age of its last success.
+      - alert: RaftTaskOverdue
+        expr: raft_node_task_overdue_seconds{job="raft-node"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          runbook: "docs/runbooks.md#rafttaskoverdue"
+          summary: >-
+            {{ $labels.instance }}: no {{ $labels.task }} has succeeded for
             {{ $value | humanizeDuration }}
 
   - name: raft-node-disk
@@ -226,16 +259,16 @@ groups:
       # Without those that wait for other clients by design, or for an administrator's task.
       - alert: RaftRequestsSlow
         expr: >-
-          histogram_quantile(0.99, sum by (job, instance, grpc_method, le)
+          max by (job, instance) (histogram_quantile(0.99, sum by (job, instance, grpc_method, le)
           (rate(grpc_server_handling_seconds_bucket{job="raft-node", grpc_type="unary",
-          grpc_method!~"Lock|Campaign|Compact|Defragment|Hash.*|Authenticate"}[5m]))) > 0.3
+          grpc_method!~"Lock|Campaign|Compact|Defragment|Hash.*|Authenticate"}[5m])))) > 0.3
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook: "docs/runbooks.md#raftrequestsslow"
           summary: >-
-            {{ $labels.instance }}: {{ $labels.grpc_method }} takes
-            {{ $value | humanizeDuration }} (p99)
+            {{ $labels.instance }}: the slowest kind of call takes {{ $value | humanizeDuration }}
+            (p99)
 
       - alert: RaftRequestsFail
         expr: >-

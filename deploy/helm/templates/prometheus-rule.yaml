@@ -7,7 +7,7 @@
 {{- /* A target vanishes with its pod, so the targets do not say how many members there are. */}}
 {{- $constant := `label_replace(vector(%v), "job", "raft-node", "", "")` }}
 {{- $all := printf $constant .Settings.replicas }}
-{{- $up := `sum by (job) (up{job="raft-node"})` }}
+{{- $able := `sum by \(job\) \(up\{.* or on \(job, instance\) up\{job="raft-node"\}\)` }}
 {{- $own := printf `{job="raft-node", namespace=%q, service=%q` .Release.Namespace $service }}
 {{- $alerts := .Files.Get "files/alerts.yml" | fromYaml }}
 {{- range $alerts.groups }}
@@ -15,7 +15,7 @@
 {{- /* All pods of a release are voters. */}}
 {{- $expr := replace `, role!="replica"` "" .expr }}
 {{- $expr = replace `count by (job) (up{job="raft-node"})` $all $expr }}
-{{- $expr = replace $up (printf "(%s or %s)" $up (printf $constant 0)) $expr }}
+{{- $expr = regexReplaceAll $able $expr (printf "(${0} or %s)" (printf $constant 0)) }}
 {{- $_ := set . "expr" (replace `{job="raft-node"` $own $expr) }}
 {{- $_ := merge .labels (dict "namespace" $.Release.Namespace "service" $service) }}
 {{- end }}

@@ -141,11 +141,12 @@ async fn cluster() -> Cluster {
     let folder = cluster.root().to_owned();
     let authority = Authority::new("authority");
     write(&folder, "ca.pem", &authority.pem);
+    let crl = write(&folder, "crl.pem", &authority.revoke(&[]));
     let tls = |id: u64| {
         let name = format!("{id}.raft-node.internal");
         let pair = authority.issue(&format!("node{id}"), &["127.0.0.1", &name]);
         let (cert, key) = pair.write(&folder, &format!("node{id}"));
-        [("CERT", cert), ("KEY", key), ("CA", folder.join("ca.pem"))]
+        [("CERT", cert), ("KEY", key), ("CA", folder.join("ca.pem")), ("CRL", crl.clone())]
             .map(|(kind, file)| (format!("RAFT_PEER_TLS_{kind}_FILE"), file.display().to_string()))
     };
     for id in cluster.ids() {

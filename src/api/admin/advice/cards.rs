@@ -423,7 +423,7 @@ pub(super) const REVOCATION_LIST: Card = Card {
     remedy: "Replace the file with the CA's current list. The member reloads the file without a \
              restart.",
     command: None,
-    manual: "docs/runbooks.md#raftcertificateexpires",
+    manual: "docs/runbooks.md#raftrevocationlistexpired",
 };
 
 pub(super) const BACKUP: Card = Card {
