@@ -10,8 +10,8 @@ use crate::kv::AlarmKind;
 use super::probes;
 use super::{Admin, query_values, text};
 
-/// This member is healthy if there is no alarm, a leader is known and a read succeeds. With
-/// `?serializable=true` only this member is checked. `?exclude=NOSPACE` ignores that alarm.
+/// This member is healthy if it has space and no alarm, knows a leader, and a read succeeds. With
+/// `?serializable=true` only this member is checked. `?exclude=NOSPACE` ignores a lack of space.
 pub(super) async fn show(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
     let serializable = query_values(query.as_deref(), "serializable").first() == Some(&"true");
     let excluded = query_values(query.as_deref(), "exclude");
@@ -28,6 +28,12 @@ async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(
     let mut alarms = alarms.into_iter().map(|alarm| alarm_name(alarm.kind));
     if let Some(alarm) = alarms.find(|name| !excluded.contains(name)) {
         return Err(format!("ALARM {alarm}"));
+    }
+    // A full disk raises no alarm, but refuses the same writes as `NOSPACE`. It passes the
+    // serializable (liveness) check, because a restart would free no space.
+    let is_full = admin.server.handle().disk_space().is_short();
+    if is_full && !serializable && !excluded.contains(&alarm_name(AlarmKind::NoSpace)) {
+        return Err("DISK FULL".to_owned());
     }
     if !serializable && admin.server.require_leader().is_err() {
         return Err("RAFT NO LEADER".to_owned());
