@@ -135,8 +135,8 @@ need_release() {
 # ---- tools
 
 need_debian_tools() {
-    need_packages chromium-driver chromium-headless-shell curl etcd-client g++ haproxy iproute2 \
-        openssl python3-venv systemd util-linux valgrind
+    need_packages chromium-driver chromium-headless-shell curl e2fsprogs etcd-client g++ haproxy \
+        iproute2 openssl python3-venv systemd util-linux valgrind
 }
 
 fetch_etcd() { quietly .ci/fetch-etcd "${!#}" "${@:1:$#-1}"; }
