@@ -10,8 +10,8 @@ use std::time::Duration;
 use harness::http::gauge;
 use harness::mount::Mount;
 use harness::steps::inspections::inspected;
-use harness::{self, Cluster, Member, Options, within};
-use raft_node::proto::etcdserverpb::CompactionRequest;
+use harness::{self, Cluster, Member, Options, eventually, within};
+use raft_node::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
 const DISK: i32 = 74;
 const DISK_FULL: i32 = 75;
@@ -273,6 +273,54 @@ async fn member_with_a_full_disk_accepts_writes_again_after_deletion_and_compact
     cluster.settled().await;
     assert_eq!(client.sure_value("after").await, Some(b"v".to_vec()));
     assert_eq!(client.sure_value("fill/0000").await, None);
+}
+
+/// One deletion of few, large values is compacted in a single step. The disk fills right after a
+/// snapshot, so the log is too short to make the next snapshot due.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
+async fn deleting_the_data_of_a_snapshot_frees_a_full_disk_without_a_further_write() {
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "320m");
+    let member = cluster.member(1);
+    member.set("RAFT_DATA_DIR", &mount.path.join("data").display().to_string());
+    member.start();
+    let addr = member.client_addr.clone();
+    let client = cluster.client(1).clone();
+    let compact = async |revision| {
+        let request = CompactionRequest { revision, physical: false };
+        client.timely(client.kv().compact(request)).await.expect("a compaction");
+    };
+    // A snapshot is due once the log exceeds the data, so overwrite and compact.
+    for count in 0.. {
+        let key = format!("fill/{:02}", count % 60);
+        client.surely_put(&key, vec![7; 500_000]).await;
+        compact(client.get(&key).await.expect("a read").header.expect("a header").revision).await;
+        if gauge(&addr, "raft_node_snapshots_saved_total").await > 0 {
+            break;
+        }
+    }
+    // Fill the disk until the member has no more spare files to delete. Leave a little space, as
+    // there is when writes are first refused, because a snapshot needs some.
+    let is_full = async || gauge(&addr, "raft_node_disk_full").await == 1;
+    let margin = mount.path.join("margin");
+    eventually("a full disk", async || {
+        fs::write(&margin, vec![1; 1 << 19]).expect("write");
+        mount.fill();
+        fs::remove_file(&margin).expect("remove");
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        is_full().await.then_some(()).ok_or_else(String::new)
+    })
+    .await;
+
+    let (key, range_end) = (b"fill/".to_vec(), b"fill0".to_vec());
+    let delete =
+        DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
+    let deleted = client.timely(client.kv().delete_range(delete)).await.expect("a deletion");
+    compact(deleted.header.expect("a header").revision).await;
+    eventually("free space", async || (!is_full().await).then_some(()).ok_or_else(String::new))
+        .await;
+    client.surely_put("after", "v").await;
 }
 
 /// A full disk has a different exit code than a broken disk, because a later start may succeed.
