@@ -54,6 +54,7 @@ async fn console_reports_a_lost_quorum_and_still_shows_the_keys() {
     browser.shows("#verdict", "no quorum: 1 of 3 voters reachable").await;
     browser.counts(".member.bad", 2).await;
     browser.shows(LANES, "follower, then no leader").await;
+    browser.counts("#load-hint", 0).await;
     let only_errors = "const [reads, writes, errors, ...latencies] = \
         [...document.querySelectorAll('.plot .legend b')].map((b) => parseFloat(b.textContent)); \
         return reads === 0 && writes === 0 && errors > 0 && latencies.every(Number.isNaN)";
@@ -168,6 +169,8 @@ async fn console_explains_how_to_generate_load_when_its_plots_are_empty() {
     let (browser, cluster, addr) = start(Options::single()).await;
     cluster.client(1).surely_put("greeting", "hello").await;
     browser.open(&addr, "cluster").await;
+    browser.counts("#plots:not([open])", 1).await;
+    browser.run("document.querySelector('#plots > summary').click()").await;
     browser.shows("#load-hint", "raft-drill load").await;
     for _ in 0..100 {
         cluster.client(1).surely_put("key", "value").await;

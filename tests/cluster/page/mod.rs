@@ -7,6 +7,7 @@ mod keys;
 mod kubernetes;
 mod lab;
 mod leases;
+mod logs;
 mod undo;
 
 use base64::Engine as _;
