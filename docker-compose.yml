@@ -67,7 +67,8 @@ x-environment: &environment
 # (docs/membership.md).
 #
 # A member advertises its port on the host, because programs there dial the addresses in the member
-# list. Inside a container, those addresses are wrong, and so is `etcdctl --cluster`.
+# list. Inside a container, those addresses are wrong, and so is `etcdctl --cluster`. Clients in
+# containers use deploy/include/compose.yml.
 services:
   # Builds the image, and has no container. Without buildx, Compose compiles once for each service
   # that has `build`, all at the same time.
