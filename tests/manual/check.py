@@ -35,6 +35,7 @@ ROWS = [
     Row("docs/archive.md", "docker", stage="game-day"),
     Row("docs/archive.md", stage="cluster"),
     Row("docs/backup.md", "RAFT_RESTORE", stage="hosts"),
+    Row("docs/backup.md", "compose run", stage="image"),
     Row("docs/backup.md", stage="game-day"),
     Row("docs/clients.md", stage="hosts"),
     Row("docs/drills.md", "docker exec", stage="image"),

@@ -3,6 +3,7 @@
 #![allow(clippy::print_stdout, reason = "the tests print their results")]
 
 mod advice;
+mod backup;
 mod build;
 mod included;
 mod ports;
@@ -11,7 +12,7 @@ mod walk;
 
 use harness::compose::{Test, health, run_suite};
 
-const TESTS: [(&str, Test); 10] = [
+const TESTS: [(&str, Test); 11] = [
     ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
     ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
     ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
@@ -20,6 +21,7 @@ const TESTS: [(&str, Test); 10] = [
     ("advised_commands_are_right_in_a_container_and_on_the_host", |c| {
         Box::pin(advice::advised_commands_work(c))
     }),
+    ("backup_needs_no_etcdctl_on_the_host", |c| Box::pin(backup::is_saved_by_the_image(c))),
     ("variables_move_published_ports_that_are_in_use", |c| Box::pin(ports::moved(c))),
     ("readme_quick_start_works_twice_in_a_row", |c| Box::pin(walk::twice(c))),
     ("included_cluster_serves_a_client_that_follows_the_member_list", |_| {
