@@ -33,6 +33,7 @@ use crate::proto::raft::diagnostics_client::DiagnosticsClient;
 use crate::proto::raft::leadership_client::LeadershipClient;
 use crate::proto::raft::tunnel_client::TunnelClient;
 use crate::proto::raft::{forward_reply, forward_request};
+use crate::raft::message::Body;
 use crate::raft::types::{NodeId, Term};
 
 /// How long a lease request waits for its reply before the first retry. The wait doubles with each
@@ -93,6 +94,14 @@ impl Received {
         match self {
             Self::Message(message) => {
                 peer.count_received(&message);
+                // Allow twice the limit for silence: by then, a peer that does not hear this member
+                // has given up its own connection, and has stopped pinging.
+                let limit = 2 * peers.config.silence_max();
+                if matches!(message.body, Body::Heartbeat { .. })
+                    && !peer.contact.accepts_heartbeat(peers.now_us(), limit)
+                {
+                    return;
+                }
                 inbox.deliver(Delivery::Message(message)).await;
             }
             Self::LeaseRequest(wire::AskLeaseTimes { id, questions }, term) => {

@@ -44,6 +44,10 @@ pub struct Contact {
     frame_us: AtomicU64,
     /// When the last frame other than a ping or a pong arrived.
     message_us: AtomicU64,
+    /// When the first heartbeat since the last ping or pong arrived.
+    unconfirmed_us: AtomicU64,
+    /// Whether a heartbeat was refused since the last ping or pong.
+    is_one_way: AtomicBool,
     has_stopped: AtomicBool,
     name: Mutex<Option<String>>,
     pub(super) gauges: Gauges,
@@ -63,12 +67,30 @@ impl Contact {
     /// Records the arrival of a ping or a pong.
     pub fn ping_came(&self, now_us: u64) {
         self.frame_us.store(now_us.max(1), Ordering::Relaxed);
+        self.unconfirmed_us.store(0, Ordering::Relaxed);
+        self.is_one_way.store(false, Ordering::Relaxed);
     }
 
     /// Records the arrival of a frame other than a ping or a pong.
     pub fn message_came(&self, now_us: u64) {
-        self.ping_came(now_us);
+        self.frame_us.store(now_us.max(1), Ordering::Relaxed);
         self.message_us.store(now_us.max(1), Ordering::Relaxed);
+    }
+
+    /// Records the arrival of a heartbeat. Returns false if heartbeats have come for `limit`
+    /// without a sign that the peer hears this member.
+    ///
+    /// Pings and pongs are such signs, because a peer pings only on a connection that answers.
+    /// Example: the link from follower 3 to leader 1 drops everything. If member 3 still took the
+    /// heartbeats, it would call itself ready, although none of its writes reach the leader.
+    pub(super) fn accepts_heartbeat(&self, now_us: u64, limit: Duration) -> bool {
+        let unconfirmed = age(&self.unconfirmed_us, now_us);
+        if unconfirmed.is_none() {
+            self.unconfirmed_us.store(now_us.max(1), Ordering::Relaxed);
+        }
+        let is_one_way = unconfirmed.is_some_and(|unconfirmed| unconfirmed > limit);
+        self.is_one_way.store(is_one_way, Ordering::Relaxed);
+        !is_one_way
     }
 
     /// Notes whether the peer has announced its stop since it was last connected.
@@ -85,9 +107,11 @@ impl Contact {
         age(&self.frame_us, now_us)
     }
 
-    /// Whether the last frame is recent enough to consider the peer alive.
+    /// Whether the last frame is recent enough to consider the peer alive. Frames over a one-way
+    /// link do not count.
     pub fn is_recent(&self, now_us: u64) -> bool {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
+            && !self.is_one_way.load(Ordering::Relaxed)
     }
 
     /// Waits until the peer has been silent for `limit`: no frame has arrived, and no transfer has
@@ -185,5 +209,19 @@ mod tests {
         contact.message_came(SECOND_US);
         assert!(contact.has_recent_message(SECOND_US + 50_000));
         assert!(!contact.has_recent_message(2 * SECOND_US));
+    }
+
+    #[test]
+    fn heartbeats_are_accepted_only_while_pings_show_that_the_peer_hears_this_member() {
+        let contact = Contact::default();
+        let accepts = |second: u64| {
+            contact.message_came(second * SECOND_US);
+            contact.accepts_heartbeat(second * SECOND_US, Duration::from_secs(6))
+        };
+        assert_eq!([100, 106, 107].map(accepts), [true, true, false]);
+        assert!(!contact.is_recent(107 * SECOND_US));
+        contact.ping_came(108 * SECOND_US);
+        assert!(contact.is_recent(108 * SECOND_US));
+        assert!(accepts(900), "time without heartbeats does not count");
     }
 }

@@ -380,6 +380,11 @@ impl Config {
         self.vote_timeout = self.vote_timeout.max(scaled);
         self.keepalive_timeout = self.keepalive_timeout.max(scaled);
     }
+
+    /// How long a peer may be silent before its connections are closed.
+    fn silence_max(&self) -> Duration {
+        self.keepalive_interval + self.keepalive_timeout
+    }
 }
 
 /// A function that starts the tasks which dial a peer at the given address. The peer must not have

@@ -146,11 +146,12 @@ impl<I: Inbox> Outbound<I> {
                     let peer = self.peer.id;
                     self.inbox.deliver(Delivery::PeerReached { peer, address }).await;
                 }
+                let silence_max = self.peers.config.silence_max();
                 let why = tokio::select! {
                     biased;
                     why = self.read(control.beat_replies) => why,
                     why = self.read(control.forward_replies) => why,
-                    why = self.peer.contact.silence_of(&self.frames, self.silence_max()) => {
+                    why = self.peer.contact.silence_of(&self.frames, silence_max) => {
                         Disconnect::Failed(why)
                     }
                     never = self.measure() => match never {},
@@ -302,10 +303,6 @@ impl<I: Inbox> Outbound<I> {
         }
     }
 
-    fn silence_max(&self) -> Duration {
-        self.peers.config.keepalive_interval + self.peers.config.keepalive_timeout
-    }
-
     /// Measures the round-trip time regularly. In between, it pings a peer that sends no messages,
     /// so that a dead peer is detected early (see `contact`).
     async fn measure(&self) -> Infallible {
@@ -375,7 +372,7 @@ impl<I: Inbox> Outbound<I> {
                     let why = tokio::select! {
                         biased;
                         why = self.read(replies) => why,
-                        why = self.peer.contact.silence(self.silence_max()) => {
+                        why = self.peer.contact.silence(self.peers.config.silence_max()) => {
                             Disconnect::Failed(why)
                         }
                     };
