@@ -288,7 +288,7 @@ pub static VARIABLES: [Variable; 104] = [
     fixed(
         "RAFT_CORRUPT_CHECK_INTERVAL_MS",
         "600000",
-        "milliseconds between comparisons of all members' data; `0`: none",
+        "milliseconds between comparisons of all members' data, which take seconds; `0`: none",
     ),
     fixed(
         "RAFT_SCRUB_INTERVAL_MS",
