@@ -95,7 +95,7 @@ pub(super) const NO_COMMIT: Card = Card {
     kind: "no-commit",
     severity: Severity::Critical,
     title: "There is a leader, but nothing is committed",
-    effect: "Writes time out. Reads may still succeed.",
+    effect: "Writes time out at that member. Reads may still succeed.",
     remedy: "Too few voters take the leader's entries. Start any member that is down, and follow \
              the other advice. Without other advice, check that large packets pass between the \
              members.",
@@ -272,8 +272,8 @@ pub(super) const DISK_FULL: Card = Card {
     severity: Severity::Critical,
     title: "A disk is full",
     effect: "At that member, writes that add data fail with \"database space exceeded\".",
-    remedy: "Free space or enlarge the disk, and the member recovers. Never remove files from the \
-             data directory.",
+    remedy: "Free space or enlarge the disk, and the member recovers. Or delete keys and compact, \
+             until the data fits in the free space. Never remove files from the data directory.",
     command: None,
     manual: "docs/runbooks.md#raftdiskfull",
 };
@@ -308,8 +308,8 @@ pub(super) const MEMBER_DOWN: Card = Card {
     title: "A member is down or unreachable",
     effect: "Clients of a member that is down have to use another one. The others are still a \
              quorum.",
-    remedy: "Start that member, or repair the network to it. If its machine is lost, replace the \
-             member.",
+    remedy: "Start that member. If it runs, check its disk and the network to it. If its machine \
+             is lost, replace the member.",
     command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftmemberdown",
 };
@@ -408,7 +408,8 @@ pub(super) const CERTIFICATE: Card = Card {
     effect: "Once a certificate or its CA has expired, new connections to its port fail, and a \
              restarted member does not return.",
     remedy: "Replace the files of the certificate and its key. If a CA expires, first add its \
-             successor to every member's CA file. The member reloads the files without a restart.",
+             successor to every member's CA file, and remove the old CA last. The member reloads \
+             the files without a restart.",
     command: None,
     manual: "docs/runbooks.md#raftcertificateexpires",
 };

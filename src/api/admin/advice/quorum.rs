@@ -57,6 +57,13 @@ impl Advisor<'_> {
     pub(super) fn quorum(&mut self) {
         let (facts, voters) = (self.facts, Voters::of(self.facts));
         let local_id = facts.view.by;
+        // A member with a hung disk may hear nobody, so it cannot judge the others' quorum.
+        if facts
+            .reports()
+            .any(|(view, report)| view.member.id == local_id && report.conditions.disk_hung)
+        {
+            return;
+        }
         // If another member is a confirmed leader, a quorum exists even if this member reaches
         // fewer voters.
         let has_quorum = voters.able >= voters.quorum()

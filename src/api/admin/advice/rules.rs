@@ -282,7 +282,12 @@ impl Advisor<'_> {
             self.find(&cards::DISK_DAMAGED, id, "has found damage in files it needs to restart");
         }
         if conditions.disk_full {
-            return self.find(&cards::DISK_FULL, id, "has no room for its log");
+            let data = ByteSize(report.data_bytes);
+            let sizes = conditions
+                .disk_free_bytes
+                .map(|free| format!(": {} are free, and its data takes {data}", ByteSize(free)));
+            let predicate = format!("has no room for its log{}", sizes.unwrap_or_default());
+            return self.find(&cards::DISK_FULL, id, &predicate);
         }
         if conditions.disk_hung {
             return self.find(&cards::DISK_HUNG, id, "cannot write to its data directory");

@@ -313,6 +313,16 @@ fn voter_with_a_hung_disk_counts_in_no_quorum_but_a_slow_one_does() {
 }
 
 #[test]
+fn member_with_a_hung_disk_does_not_judge_the_quorum() {
+    let found = kinds(&[2, 3], |members| {
+        for member in members {
+            conditions(member).disk_hung = true;
+        }
+    });
+    assert_eq!(found, "disk-hung");
+}
+
+#[test]
 fn advice_suggests_repairs_only_if_starting_the_stopped_members_is_not_enough() {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum State {
