@@ -300,14 +300,16 @@ async fn deleting_the_data_of_a_snapshot_frees_a_full_disk_without_a_further_wri
             break;
         }
     }
-    // Fill the disk until the member has no more spare files to delete. Leave a little space, as
-    // there is when writes are first refused, because a snapshot needs some.
+    // The disk must stay full, so it is filled until the member has no spare files left to delete.
+    // A margin stays free, as when writes are first refused, because a snapshot needs some space.
     let is_full = async || gauge(&addr, "raft_node_disk_full").await == 1;
     let margin = mount.path.join("margin");
     eventually("a full disk", async || {
         fs::write(&margin, vec![1; 1 << 19]).expect("write");
         mount.fill();
         fs::remove_file(&margin).expect("remove");
+        // The gauge counts only after three of the member's checks, one a second, because no event
+        // says that the member has nothing more to delete.
         tokio::time::sleep(Duration::from_secs(3)).await;
         is_full().await.then_some(()).ok_or_else(String::new)
     })
