@@ -31,6 +31,14 @@ async fn get(endpoint: String) -> Vec<u8> {
     client(endpoint).range(request).await.unwrap().get_ref().kvs[0].value.to_vec()
 }
 
+fn cluster_without_spontaneous_elections() -> Cluster {
+    Cluster::builder(3)
+        .env("RAFT_ELECTION_TIMEOUT_MIN_MS", "5000")
+        .env("RAFT_ELECTION_TIMEOUT_MAX_MS", "6000")
+        .start()
+        .unwrap()
+}
+
 fn size_bytes(directory: &Path) -> u64 {
     fs::read_dir(directory)
         .unwrap()
@@ -184,17 +192,30 @@ async fn wiped_member_can_be_stopped_while_the_cluster_has_no_quorum() {
 #[tokio::test]
 async fn embedded_cluster_can_transfer_leadership_to_any_running_member() {
     let _alone = ALONE.lock().await;
-    let mut cluster = Cluster::builder(3)
-        .env("RAFT_ELECTION_TIMEOUT_MIN_MS", "5000")
-        .env("RAFT_ELECTION_TIMEOUT_MAX_MS", "6000")
-        .start()
-        .unwrap();
+    let mut cluster = cluster_without_spontaneous_elections();
     for index in [1, 2, 2, 0] {
         cluster.transfer_leadership(index).unwrap();
         assert_eq!(cluster.current_leader(), Some(index));
     }
     cluster.member(1).kill().unwrap();
     assert!(matches!(cluster.transfer_leadership(1), Err(Error::Refused { .. })));
+}
+
+/// A new leader publishes its status between two ticks, when its log has just gained a term.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn status_of_a_new_leader_has_the_term_of_its_first_entry() {
+    let _alone = ALONE.lock().await;
+    let mut cluster = cluster_without_spontaneous_elections();
+    for _ in 0..10 {
+        let next = (cluster.leader().unwrap() + 1) % 3;
+        let mut statuses = cluster.member(next).watch_status().unwrap();
+        let first_status = tokio::spawn(async move {
+            statuses.wait_for(|status| status.leader_confirmed).await.unwrap().clone()
+        });
+        cluster.transfer_leadership(next).unwrap();
+        let status = tokio::time::timeout(TIMEOUT, first_status).await.unwrap().unwrap();
+        assert_eq!(status.term_starts.last_term(), status.term);
+    }
 }
 
 #[tokio::test]

@@ -33,7 +33,6 @@ use super::engine::{DueSnapshot, Engine};
 use super::event::{Effect, Event, PeerTable};
 use super::status::entry_times::EntryTimes;
 use super::status::leader_changes::LeaderChanges;
-use super::status::log_terms::TermStarts;
 use super::status::members::Members;
 use super::status::report::Reporter;
 use super::status::timeline::Timeline;
@@ -159,7 +158,6 @@ pub struct Driver<S, D: Disk> {
     /// The last index of the snapshot that a due one is to replace, as last recorded.
     snapshot_due_after: Option<Index>,
     match_indexes: MatchIndexes,
-    term_starts: TermStarts,
 }
 
 impl<S: PeerSender, D: Disk> Driver<S, D> {
@@ -192,7 +190,6 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             disk_space_short: false,
             snapshot_due_after: None,
             match_indexes: MatchIndexes::default(),
-            term_starts: TermStarts::default(),
         }
     }
 
@@ -300,7 +297,6 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     fn update_figures(&mut self) {
         mirror(&self.metrics.leases.renewed, self.engine.leases_renewed());
         self.update_match_indexes();
-        self.term_starts.follow(self.engine.raft());
     }
 
     /// Updates the followers' match indexes for the status. A disconnected follower keeps its last

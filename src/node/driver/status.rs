@@ -13,11 +13,11 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     /// Publishes the status if it has changed. Between ticks, only urgent changes such as a new
     /// leader are published.
     pub(super) fn publish(&self, ticked: bool) {
-        let next = self.status_now();
-        let changed = {
-            let last = self.status.borrow();
-            if ticked { **last != next } else { next.is_urgent_since(&last) }
-        };
+        let last = self.status.borrow();
+        let next = self.status_after(&last);
+        let changed = if ticked { **last != next } else { next.is_urgent_since(&last) };
+        // The borrow holds the read lock, which would block the publication.
+        drop(last);
         if !changed {
             return;
         }
@@ -33,7 +33,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         next.publish(&self.status);
     }
 
-    fn status_now(&self) -> Status {
+    fn status_after(&self, last: &Status) -> Status {
         let raft = self.engine.raft();
         let seen = self.engine.seen();
         let (disk_hung, commit_stalled) = (self.engine.disk_hung(), self.engine.commit_stalled());
@@ -56,7 +56,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             commit: raft.committed(),
             applied: self.engine.applied(),
             last_index: raft.last_index(),
-            term_starts: self.term_starts.clone(),
+            term_starts: last.term_starts.updated(raft),
             log_bytes: self.engine.log_bytes(),
             match_indexes: Arc::clone(&self.match_indexes),
             proposals_pending: self.engine.proposals_pending(),
@@ -82,7 +82,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             shutting_down,
             learner,
             replica,
-            removed: self.status.borrow().removed,
+            removed: last.removed,
         }
     }
 }

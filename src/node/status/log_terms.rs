@@ -25,12 +25,18 @@ pub(crate) struct LogOutline {
 }
 
 impl TermStarts {
-    /// Brings the list up to date with the log of `raft`.
-    pub(crate) fn follow(&mut self, raft: &RaftNode) {
+    /// The term of the log's last entry.
+    pub fn last_term(&self) -> Term {
+        self.0.last().map_or(Term(0), |start| start.term)
+    }
+
+    /// The list for the current log of `raft`. `self` is the list for an earlier state of that log.
+    pub(crate) fn updated(&self, raft: &RaftNode) -> Self {
         // Two logs whose last entries have the same term differ only in their length (§5.3).
-        if self.0.last().map_or(Term(0), |start| start.term) != raft.last_id().term {
-            *self = Self::of(raft.last_index(), |index| raft.term_at(index));
+        if self.last_term() == raft.last_id().term {
+            return self.clone();
         }
+        Self::of(raft.last_index(), |index| raft.term_at(index))
     }
 
     /// `term_at` returns `None` for an entry that is no longer in memory.
