@@ -36,8 +36,17 @@ async fn console_shows_a_stopped_member_fall_behind_and_catch_up() {
     cluster.stop(3).await;
     let lead = cluster.settled_among(&[1, 2]).await;
     cluster.client(1).surely_put("secret-key", "secret-value").await;
-    let new_entries = format!(" {0} {0}", lead.term);
-    rows_show(&browser, "a short log", |rows| rows[0] == rows[2].clone() + &new_entries).await;
+    // Member 3 lacks the write, but may hold its successor's first entry, because a leader
+    // transfers its leadership before it exits.
+    let first_entry_and_write = format!(" {0} {0}", lead.term);
+    rows_show(&browser, "a short log", |rows| {
+        let held = rows[2].trim_end_matches('?');
+        let is_shorter_prefix = !held.is_empty() && rows[0].starts_with(&format!("{held} "));
+        is_shorter_prefix
+            && rows[0].ends_with(&first_entry_and_write)
+            && are_equal_and_committed(&rows[..2])
+    })
+    .await;
     browser.counts("#logs line.commit", 3).await;
 
     // The newest election is open, and tells of no failure.
