@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::net::address::HostPort;
-use crate::node::survey::{Ancestry, Answers, Force, Probe, Report, RestorePoint};
+use crate::node::survey::{Ancestry, Answers, Force, Probe, Report, RestorePoint, legacy};
 use crate::proto::raft as wire;
 use crate::proto::raft::survey_client::SurveyClient;
 use crate::proto::raft::survey_server::{Survey, SurveyServer};
@@ -155,12 +155,10 @@ fn encode(
 ) -> wire::DirectoryReport {
     let ancestry = encode_ancestry(&report).encode_to_vec();
     metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
-    // A survey request lists only the forced clusters that this member created itself, with
-    // `RAFT_FORCE_NEW_CLUSTER`. This protects peers on release 0.4.0, which assume that the caller
-    // forced every listed cluster. Such a peer would shut down, unless it still reached the
-    // original member with the caller's id.
     let mut forces = report.ancestry.forces;
-    forces.retain(|force| direction == Direction::Response || force.by == report.id);
+    forces.retain(|force| {
+        direction == Direction::Response || legacy::is_shown_in_request(force, report.id)
+    });
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
     let mut details = wire::ReportDetails {
         targets: report.targets.into_iter().map(NodeId::get).collect(),
@@ -214,18 +212,18 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
     parse_address(&report.address)?;
     let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS);
     let has_leader = details.as_ref().map(|details| details.has_leader);
-    // Earlier releases send no `ReportDetails`. Treat such a sender as an initial member if it
-    // reports a cluster family: in those releases, only initial members do.
-    let details = details
-        .unwrap_or(wire::ReportDetails { founder: report.family.is_some(), ..Default::default() });
-    // Earlier releases send no list of forced clusters (the ancestry). Derive it from `left`, the
-    // ids of the clusters that the sender has left. In those releases, the sender itself forced
-    // each new cluster.
-    let ancestry = attachment(metadata, ANCESTRY).unwrap_or_else(|| {
-        let force =
-            |&left| wire::ClusterForce { left, by: report.id, first: details.forced_at, at_ms: 0 };
-        wire::ReportAncestry { forces: report.left.iter().map(force).collect(), ..<_>::default() }
+    let id = NodeId::new(report.id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
+    let details = details.unwrap_or(wire::ReportDetails {
+        founder: legacy::is_initial_member(report.family),
+        ..Default::default()
     });
+    let extension: Option<wire::ReportAncestry> = attachment(metadata, ANCESTRY);
+    let first = details.forced_at.map(decode_entry).unwrap_or_default();
+    let ancestry = match &extension {
+        Some(extension) => decode_ancestry(extension),
+        None => Ancestry { restore: None, forces: legacy::forces(id, &report.left, first) },
+    };
+    let extension = extension.unwrap_or_default();
     let members = details.members.into_iter().filter(|member| is_address(&member.address));
     let members = members.filter_map(|member| Some((NodeId::new(member.id)?, member.address)));
     let mut directories = BTreeMap::new();
@@ -240,17 +238,17 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         }
     }
     Ok(Report {
-        id: NodeId::new(report.id).ok_or_else(|| Status::invalid_argument("id is 0"))?,
+        id,
         address: report.address,
         cluster_id: report.cluster,
         targets: ids(details.targets),
         family: report.family,
         is_initial_member: details.founder,
-        ancestry: decode_ancestry(&ancestry),
-        names_backup: ancestry.names_backup,
-        revision: ancestry.revision,
-        voters: ids(ancestry.voters),
-        reached: ids(ancestry.reached),
+        ancestry,
+        names_backup: extension.names_backup,
+        revision: extension.revision,
+        voters: ids(extension.voters),
+        reached: ids(extension.reached),
         has_leader,
         is_starting: details.starting,
         members: members.take(ADDRESSES_MAX).collect(),

@@ -90,11 +90,9 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
         || (member.family.is_some() && member.family == reporter.family);
     mutate!(FamilyIgnored => let is_family = true);
     if !is_family {
-        // A reporter from another cluster family can stop only an empty member. A reporter that
-        // states no family may still be related, because members that joined under an earlier
-        // release do not know their family.
+        // A reporter from another cluster family can stop only an empty member.
         let is_possible =
-            reporter.family.is_none() && member.is_initial_member && !member.has_history();
+            reporter.may_be_of_any_family() && member.is_initial_member && !member.has_history();
         return ((is_possible && contests(reporter, member))
             || is_left_out_of_restore(member, reporter))
         .then_some(FenceReason::Emptied);

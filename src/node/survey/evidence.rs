@@ -99,7 +99,7 @@ impl Survey {
         if let Some(address) = asked.filter(|_| self.is_left_out(own, sender)) {
             self.left_out_at = Some(address.to_owned());
         }
-        if !own.targets.is_empty() && succession::is_unrecorded_successor(own, sender) {
+        if !own.targets.is_empty() && sender.is_unrecorded_successor_of(own) {
             return self.on_reason(FenceReason::ClusterLeft, own, sender, local.now_ms);
         }
         // The sender is not known to belong to this cluster. Its report can stop this member only
@@ -304,7 +304,7 @@ impl Survey {
             && self.led_ms.is_none()
             && self.peers.is_empty()
             && !local.log.peers.contains_key(&sender.id);
-        is_stranded && sender.knows(own) && sender.has_leader != Some(false)
+        is_stranded && sender.knows(own) && sender.may_have_leader()
     }
 
     fn fence(&mut self, reason: FenceReason, own: &Report, reporter: &Report) {
@@ -326,7 +326,7 @@ fn awaits_restore(own: &Report, sender: &Report) -> bool {
 fn is_newcomer(local: &Local, own: &Report, sender: &Report) -> bool {
     let config = &local.log.config;
     own.has_history()
-        && sender.has_leader.is_some()
+        && sender.may_campaign_as_learner()
         && !(config.is_member(sender.id) || config.removed.contains(&sender.id))
         && own.shares_a_directory(sender)
         && !compare::logs_differ(own, sender)

@@ -65,8 +65,8 @@ impl Survey {
         mutate!(DataBeforeLineage => return false);
         let is_joining = log.config.voters.is_empty();
         let is_sole_voter = log.config.voters.len() == 1;
-        let required = if self.peers.have_unsurveyed() {
-            // Do not wait for a peer of release 0.1.0, because that release sends no reports.
+        let required = if !self.peers.unsurveyed.is_empty() {
+            // Do not wait for a peer that sends no reports.
             LineageSource::OwnClock
         } else if is_joining || self.cluster_exists {
             LineageSource::MemberWithData

@@ -21,17 +21,17 @@
 //! | `lineage` | a member stores its cluster's lineage before it receives data |
 //! | `participation` | when the member takes part, and votes |
 //! | `peers` | members that start together elect the member with the newest log |
-//! | `rejections` | when refusals by peers without survey support stop this member |
 //! | `schedule` | when each address is surveyed |
+//! | `legacy` | what is assumed about peers of earlier releases |
 
 mod bootstrap;
 mod clones;
 mod compare;
 mod evidence;
+pub(crate) mod legacy;
 mod lineage;
 mod participation;
 mod peers;
-mod rejections;
 mod report;
 mod rivals;
 mod same_cluster;
@@ -41,7 +41,7 @@ mod succession;
 mod tests;
 mod types;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{EntryId, NodeId};
@@ -95,7 +95,6 @@ pub struct Survey {
     clones: Clones,
     rivals: Rivals,
     schedule: Schedule,
-    rejections: BTreeMap<NodeId, PeerRejection>,
     /// When this member last had a leader.
     led_ms: Option<u64>,
     /// When another cluster was last seen to list this member's address, or to answer at a peer's
@@ -149,7 +148,6 @@ impl Survey {
             clones: Clones::default(),
             rivals: Rivals::default(),
             schedule: Schedule::default(),
-            rejections: BTreeMap::new(),
             led_ms: None,
             displaced_ms: None,
             left_out_at: None,
@@ -214,7 +212,7 @@ impl Survey {
     /// Records that the process at `address` does not support surveys.
     pub fn on_unsupported(&mut self, address: &str) {
         self.on_silence(address);
-        self.peers.on_unsupported(address);
+        self.peers.unsurveyed.addresses.insert(address.to_owned());
     }
 
     /// Records how the peer `by` answered this member's connection. `why` is the reason for a
@@ -223,8 +221,9 @@ impl Survey {
         if why.is_none() {
             self.schedule.on_connection(by, true);
         }
-        let known = self.rejections.remove(&by);
-        self.rejections.extend(why.map(|why| (by, why)));
+        let rejections = &mut self.peers.unsurveyed.rejections;
+        let known = rejections.remove(&by);
+        rejections.extend(why.map(|why| (by, why)));
         known != why
     }
 
@@ -268,10 +267,7 @@ impl Survey {
     fn refusal(&self, local: &Local) -> Option<Verdict> {
         let log = &local.log;
         let is_unused = local.is_unused();
-        let mut counted = self.rejections.clone();
-        counted.retain(|by, _| self.peers.is_unsurveyed(log, *by));
-        mutate!(RefusalsObeyed => let counted = self.rejections.clone());
-        let (why, by) = rejections::reason_to_end(&counted, &log.config, is_unused)?;
+        let (why, by) = self.peers.unsurveyed.refusal(log, is_unused)?;
         let reason = match why {
             PeerRejection::Removed => return Some(Verdict::Removed),
             _ if is_unused => FenceReason::Emptied,

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::raft::{EntryId, Index, NodeId, Term, is_quorum};
 use crate::testpoints::mutate;
 
+use super::legacy::Unsurveyed;
 use super::report::{LogView, Report};
 use super::{LISTEN_MS, SETTLE_MS};
 
@@ -38,8 +39,7 @@ const UNREACHED: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     reports: BTreeMap<String, Report>,
-    /// The addresses of members of release 0.1.0, which answer no survey.
-    unsurveyed: BTreeSet<String>,
+    pub(super) unsurveyed: Unsurveyed,
     /// The members that joined after the end of the local log, each with the time and the report of
     /// its last survey request.
     newcomers: BTreeMap<NodeId, (u64, Report)>,
@@ -57,14 +57,10 @@ impl Peers {
         }
     }
 
-    pub(super) fn on_unsupported(&mut self, address: &str) {
-        self.unsurveyed.insert(address.to_owned());
-    }
-
     /// Forgets the last answer from `address`.
     pub(super) fn forget(&mut self, address: &str) {
         self.reports.remove(address);
-        self.unsurveyed.remove(address);
+        self.unsurveyed.addresses.remove(address);
     }
 
     pub(super) fn forget_reports(&mut self) {
@@ -75,7 +71,7 @@ impl Peers {
         self.newcomers.retain(|_, (called_ms, _)| now_ms <= *called_ms + SETTLE_MS);
         let is_dialled = |address: &String| log.peers.values().any(|known| known == address);
         self.reports.retain(|address, _| is_dialled(address));
-        self.unsurveyed.retain(is_dialled);
+        self.unsurveyed.addresses.retain(is_dialled);
     }
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Report> {
@@ -94,24 +90,15 @@ impl Peers {
         self.reports.is_empty() && self.unsurveyed.is_empty()
     }
 
-    pub(super) fn have_unsurveyed(&self) -> bool {
-        !self.unsurveyed.is_empty()
-    }
-
-    pub(super) fn is_unsurveyed(&self, log: &LogView, id: NodeId) -> bool {
-        log.peers.get(&id).is_some_and(|address| self.unsurveyed.contains(address))
-    }
-
     fn voters(&self, log: &LogView) -> impl Iterator<Item = &Report> {
         self.reports.values().filter(|peer| log.config.is_voter(peer.id))
     }
 
-    /// The peers that would campaign if their log were the newest. This excludes learners of
-    /// earlier releases, which are recognised by a report without `has_leader`.
+    /// The peers that would campaign if their log were the newest.
     fn candidates(&self, log: &LogView) -> impl Iterator<Item = &Report> {
         let is_learner = |peer: &&Report| {
             mutate!(LearnerLogIgnored => return false);
-            log.config.learners.contains(&peer.id) && peer.has_leader.is_some()
+            log.config.learners.contains(&peer.id) && peer.may_campaign_as_learner()
         };
         let newcomers = self.newcomers.values().map(|(_, report)| report);
         self.voters(log).chain(self.reports.values().filter(is_learner)).chain(newcomers)
@@ -187,7 +174,7 @@ impl Peers {
     /// rebuilt first.
     pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
         let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
-        !is_quorum(&log.config, |id| counts(id) || self.is_unsurveyed(log, id))
+        !is_quorum(&log.config, |id| counts(id) || self.unsurveyed.contains(log, id))
     }
 
     /// Whether the other members can rebuild the member `own` now. Rolled-back members are rebuilt
@@ -199,7 +186,7 @@ impl Peers {
         mutate!(RebuiltWithoutQuorum => return true);
         let is_next = !self.reports.values().any(|peer| peer.is_rolled_back && peer.id < own);
         mutate!(RebuiltTogether => let is_next = true);
-        let follows = |id| self.get(id).is_some_and(|peer| peer.has_leader != Some(false));
-        is_next && is_quorum(&log.config, |id| follows(id) || self.is_unsurveyed(log, id))
+        let follows = |id| self.get(id).is_some_and(Report::may_have_leader);
+        is_next && is_quorum(&log.config, |id| follows(id) || self.unsurveyed.contains(log, id))
     }
 }

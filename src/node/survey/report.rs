@@ -237,14 +237,6 @@ impl Report {
         self.ancestry.force_from(other.cluster_id).is_some()
     }
 
-    /// Whether the two histories have the same founding time, which survives every force and
-    /// rebuild. Cluster ids would not do, because unrelated clusters share them.
-    pub(super) fn was_founded_with(&self, other: &Self) -> bool {
-        // Release 0.1.0 recorded no founding time, so require a shared directory if it is zero.
-        self.founded_ms == other.founded_ms
-            && (self.founded_ms != 0 || self.shares_a_directory(other))
-    }
-
     /// Whether the sender's cluster began without data: it was not restored, imported or forced.
     pub(crate) fn began_empty(&self) -> bool {
         self.family == Some(self.cluster_id)
@@ -261,10 +253,5 @@ impl Report {
     pub(crate) fn has_quorum(&self) -> bool {
         mutate!(MinorityDisplaces => return self.has_history());
         self.has_leader == Some(true) || self.leads
-    }
-
-    /// Whether `id` may be in the sender's configuration. True if the report lists no members.
-    pub(super) fn may_list(&self, id: NodeId) -> bool {
-        self.members.is_empty() || self.members.contains_key(&id)
     }
 }

@@ -17,20 +17,6 @@ pub(super) fn are_parted_by_force(first: &Report, second: &Report) -> bool {
     first.was_founded_with(second) && is_recorded
 }
 
-/// Whether `reporter` is in a cluster that was forced from the cluster of `member`, although its
-/// report does not say so. Release 0.4.0 loses that information when it rebuilds the forced member.
-///
-/// Example: member 1 is forced, and later rebuilt under 0.4.0. Old member 2 returns, and finds its
-/// own founding time under another cluster id. Only a force explains that, so member 2 stops.
-pub(super) fn is_unrecorded_successor(member: &Report, reporter: &Report) -> bool {
-    mutate!(ForceNotReplicated => return false);
-    reporter.cluster_id != member.cluster_id
-        && reporter.family == Some(member.cluster_id)
-        && reporter.was_founded_with(member)
-        && reporter.has_history()
-        && reporter.ancestry.forces.is_empty()
-}
-
 /// Finds the latest common ancestor from which both clusters were forced. Returns each side's
 /// record of that forced recovery.
 fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {

@@ -1,6 +1,8 @@
 //! Tests of the survey rules that need a second cluster or hand-made reports. `tests/sim/starts`
 //! tests whole members.
 
+use std::collections::BTreeMap;
+
 use crate::raft::{Configuration, DirectoryId, EntryId, Index, Term};
 
 use super::compare::reason_to_stop;
