@@ -1,65 +1,29 @@
-//! Decides which of two members stops if they have different histories. A restored or forced
-//! cluster wins over one that formed by accident.
+//! Compares the directories and the logs of two members.
 //!
 //! A history has one directory for each member and generation: the generation rises when the
 //! cluster rebuilds the member. So two directories of one generation prove two histories.
-//! [`reason_to_stop`] is antisymmetric: it never stops both sides.
 
 use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::{FenceReason, Force, Newer};
 use crate::testpoints::mutate;
 
 use super::report::Report;
-use super::succession;
-
-/// Why `member` has to stop, given the report of `reporter`.
-pub(super) fn reason_to_stop(member: &Report, reporter: &Report) -> Option<FenceReason> {
-    if let Some(founded_ms) = reporter.superseded_by {
-        // The reporter's history was superseded, so the members that share it stop too. Example:
-        // member 3 has the original data, and is down. Members 1 and 2 form a new cluster by
-        // accident, and member 4 joins it. Member 3 returns and stops member 1. Member 1's report
-        // then stops member 4, even if member 4 cannot reach member 3.
-        let have_met = member.knows(reporter) && reporter.knows(member);
-        let follows = have_met && member.founded_ms > founded_ms && reporter.has_history();
-        mutate!(SideNotTold => let follows = false);
-        return follows.then_some(FenceReason::Superseded);
-    }
-    if reporter.has_left(member) {
-        // The reporter's cluster was forced from this one, so the old cluster stops.
-        (!has_removed(member, reporter)).then_some(FenceReason::ClusterLeft)
-    } else if member.has_left(reporter) {
-        // The cluster of `member` was forced from the reporter's. Stop `member` only if the old
-        // cluster still serves, and has removed the member that forced the new cluster.
-        (has_removed(reporter, member) && reporter.has_quorum()).then_some(FenceReason::Cloned)
-    } else if member.cluster_id == reporter.cluster_id {
-        is_superseded(member, reporter).then_some(FenceReason::Superseded)
-    } else if let Some(yields) = succession::yields_to_sibling(member, reporter) {
-        // Both clusters were forced from the same predecessor.
-        yields.then_some(FenceReason::ClusterLeft)
-    } else {
-        across_a_restore(member, reporter)
-    }
-}
-
-/// Whether the cluster in the report `forced` was created by a node that the cluster of `member`
-/// has removed. The forced cluster then counts as a copy, not as a successor.
-///
-/// Example: member 3 is removed, and its old volume is forced into a new cluster. Members 1 and 2
-/// continue, and member 3 stops if they have a leader.
-fn has_removed(member: &Report, forced: &Report) -> bool {
-    mutate!(RemovedCopyObeyed => return false);
-    forced
-        .ancestry
-        .force_from(member.cluster_id)
-        .is_some_and(|force| member.removed.contains(&force.by))
-}
 
 /// Whether `member` has the later of two histories with the same cluster id. The later history
 /// formed by accident, and stops even if it has the majority.
 ///
 /// Example: members 1 and 2 lose their volumes while member 3 is down, and form an empty cluster.
 /// When member 3 returns with the data, members 1 and 2 stop.
-fn is_superseded(member: &Report, reporter: &Report) -> bool {
+pub(super) fn is_superseded(member: &Report, reporter: &Report) -> bool {
+    if let Some(founded_ms) = reporter.superseded_by {
+        // The reporter's history was superseded, so the members that share it stop too. Example:
+        // member 3 has the original data, and is down. Members 1 and 2 form a new cluster by
+        // accident, and member 4 joins it. Member 3 returns and stops member 1. Member 1's report
+        // then stops member 4, even if member 4 cannot reach member 3.
+        mutate!(SideNotTold => return false);
+        let have_met = member.knows(reporter) && reporter.knows(member);
+        return have_met && member.founded_ms > founded_ms && reporter.has_history();
+    }
     let is_contested = contests(reporter, member);
     let contests = contests(member, reporter);
     let differ = differ_on_a_third(member, reporter);
@@ -76,82 +40,9 @@ fn is_superseded(member: &Report, reporter: &Report) -> bool {
     (is_contested || contests || differ) && order.is_gt()
 }
 
-/// Why `member` has to stop, if at all, when the cluster ids differ and neither cluster was forced
-/// from the other.
-///
-/// Within a cluster family, the cluster whose id equals the family id began empty. Any other began
-/// with data that the operator supplied.
-fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
-    let began_empty = |report: &Report, other: &Report| other.family == Some(report.cluster_id);
-    let member_began_empty = began_empty(member, reporter);
-    let reporter_began_empty = began_empty(reporter, member);
-    let is_family = member_began_empty
-        || reporter_began_empty
-        || (member.family.is_some() && member.family == reporter.family);
-    mutate!(FamilyIgnored => let is_family = true);
-    if !is_family {
-        // A reporter from another cluster family can stop only an empty member.
-        let is_possible =
-            reporter.may_be_of_any_family() && member.is_initial_member && !member.has_history();
-        return ((is_possible && contests(reporter, member))
-            || is_left_out_of_restore(member, reporter))
-        .then_some(FenceReason::Emptied);
-    }
-    let is_later = member.founded_ms > reporter.founded_ms;
-    mutate!(RestoreYields if is_later && reporter.has_history() => {
-        return Some(FenceReason::Superseded);
-    });
-    // Stop `member` if its cluster began empty, and is either unused or younger than the reporter's
-    // restored cluster. Example: members 1 and 2 of a restored cluster lose their volumes while
-    // member 3 is down, and form an empty cluster. They stop when member 3 returns.
-    if member_began_empty && (member.is_unused || (is_later && reporter.has_history())) {
-        mutate!(AccidentStands => return None);
-        return Some(FenceReason::Superseded);
-    }
-    if succession::is_repeated_restore(member, reporter) {
-        Some(FenceReason::Superseded)
-    } else if !reporter.has_quorum() || succession::is_repeated_restore(reporter, member) {
-        None
-    } else if member.has_history() {
-        // A later restore of most voters replaces the old cluster. Example: members 1 and 2 are
-        // restored from a backup while member 3 is down. Member 3 stops when it returns.
-        let is_restored = !reporter_began_empty && member.founded_ms < reporter.founded_ms;
-        (is_restored && succession::is_majority_restored(member, reporter))
-            .then_some(FenceReason::Replaced)
-    } else {
-        // The member is empty. If a serving cluster lists it, treat it as having lost its disk.
-        // Example: only member 1 starts from a backup, while members 2 and 3 serve. They rebuild
-        // member 1.
-        (!reporter.is_unused && reporter.may_list(member.id)).then_some(FenceReason::Emptied)
-    }
-}
-
-/// Whether `member` is empty, while one of its initial peers already serves in a restored cluster.
-/// Their cluster families may differ, because a restore onto other machines changes the list of
-/// initial members.
-///
-/// Example: members 1 and 2 are restored with a new member list. Member 3 starts empty with the old
-/// list, and finds member 1 serving. It is fenced, so that it forms no second cluster.
-fn is_left_out_of_restore(member: &Report, reporter: &Report) -> bool {
-    let is_empty = member.began_empty() && !member.has_history();
-    let is_restored = reporter.family.is_some() && !reporter.began_empty() && reporter.has_quorum();
-    is_empty && is_restored && member.targets.contains(&reporter.id)
-}
-
-/// Whether `member` has lost its disk and formed a new cluster alone, while `reporter` still
-/// records its old directory.
-///
-/// Example: kubeadm leaves member 1 with flags that list only itself, also after members 2 and 3
-/// have joined. If member 1 loses its volume, those flags form a cluster of one. The cluster family
-/// cannot reveal this, but member 2's record of the old directory does.
-pub(super) fn is_emptied_initial_member(member: &Report, reporter: &Report) -> bool {
-    let is_alone = member.members.len() == 1 && member.began_empty();
-    is_alone && member.is_unused && contests(reporter, member)
-}
-
 /// Whether `reporter` has data and expects `member` to use a different data directory. A directory
 /// that changed through a regular rebuild does not count.
-fn contests(reporter: &Report, member: &Report) -> bool {
+pub(super) fn contests(reporter: &Report, member: &Report) -> bool {
     mutate!(ContestIgnored => return false);
     let has_history = reporter.has_history();
     mutate!(EmptyReporterCounts => let has_history = has_history || !member.has_history());

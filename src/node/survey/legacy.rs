@@ -48,6 +48,11 @@ impl Report {
         self.members.is_empty() || self.members.contains_key(&id)
     }
 
+    /// The addresses of the sender's members, or the addresses that it surveys if it lists none.
+    pub(super) fn member_addresses(&self) -> impl Iterator<Item = &String> {
+        self.members.values().chain(self.addresses.iter().filter(|_| self.members.is_empty()))
+    }
+
     /// Whether the sender has a leader, or does not report it.
     pub(super) fn may_have_leader(&self) -> bool {
         self.has_leader != Some(false)

@@ -11,10 +11,13 @@
 //!
 //! | file | rule |
 //! |---|---|
-//! | `evidence` | evaluates one report, by the next four rules |
-//! | `same_cluster` | a member of an unrelated cluster never stops this member |
-//! | `compare` | a restored or forced cluster wins over one that formed by accident |
+//! | `relation` | what the sender of a report is to this member. Read this and `response` first |
+//! | `response` | who stops, for each relation |
+//! | `evidence` | carries a response out |
+//! | `meeting` | a member of an unrelated cluster is no witness |
+//! | `compare` | of two histories with one cluster id, the older wins |
 //! | `succession` | a force or restore that is repeated by accident loses to the first |
+//! | `same_history` | a member whose log contradicts or lacks committed entries stops |
 //! | `clones` | of two processes with one directory, the one at the member's address wins |
 //! | `rivals` | a second serving cluster that may get the same clients is reported |
 //! | `bootstrap` | when empty members form a cluster |
@@ -30,11 +33,14 @@ mod compare;
 mod evidence;
 pub(crate) mod legacy;
 mod lineage;
+mod meeting;
 mod participation;
 mod peers;
+mod relation;
 mod report;
+mod response;
 mod rivals;
-mod same_cluster;
+mod same_history;
 mod schedule;
 mod succession;
 #[cfg(test)]
@@ -50,6 +56,7 @@ use crate::testpoints::mutate;
 
 use clones::Clones;
 use lineage::LineageSource;
+use meeting::Meeting;
 use peers::Peers;
 use rivals::Rivals;
 use schedule::Schedule;
@@ -249,6 +256,10 @@ impl Survey {
                 self.due_fence(local).map(Verdict::Fenced).or_else(|| self.refusal(local));
         }
         self.update_schedule(local);
+    }
+
+    fn stop(&mut self, reason: FenceReason, meeting: &Meeting) {
+        self.verdict = Some(Verdict::Fenced(meeting.fence(reason)));
     }
 
     fn due_fence(&self, Local { now_ms, log, .. }: &Local) -> Option<Fence> {

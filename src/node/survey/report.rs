@@ -231,6 +231,13 @@ impl Report {
         })
     }
 
+    /// Whether the two senders belong to different clusters or histories. This alone is no reason
+    /// to stop either.
+    pub(super) fn is_apart_from(&self, other: &Self) -> bool {
+        let have_histories = self.has_history() && other.has_history();
+        self.cluster_id != other.cluster_id || (have_histories && !self.shares_a_directory(other))
+    }
+
     /// Whether an operator created this member's cluster by forcing a new cluster from the cluster
     /// of `other`.
     pub(super) fn has_left(&self, other: &Self) -> bool {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::testpoints::mutate;
 
 use super::report::Report;
-use super::{SETTLE_MS, SLOW_INTERVAL_MS, same_cluster};
+use super::{SETTLE_MS, SLOW_INTERVAL_MS};
 
 /// Maximum number of tracked rivals (members of a second serving cluster). The limit is low because
 /// any host can claim to be a rival, and each is reported to all peers.
@@ -27,7 +27,7 @@ impl Rivals {
     /// or the founding time with this cluster. Returns false if they share only addresses.
     pub(super) fn on_report(&mut self, own: &Report, sender: &Report, now_ms: u64) -> bool {
         mutate!(RivalUnreported => return false);
-        if !(same_cluster::are_apart(own, sender) && own.has_history() && sender.has_quorum()) {
+        if !(own.is_apart_from(sender) && own.has_history() && sender.has_quorum()) {
             self.forget(&sender.address);
             return false;
         }

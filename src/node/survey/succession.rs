@@ -7,14 +7,9 @@ use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether an operator split the two clusters by forcing a new cluster. Their equal founding times
-/// show this even after each side has removed the members of the other. Example: member 1 forces a
-/// new cluster, and removes the lost members 2 and 3. If those return, they still stop when they
-/// reach member 1.
-pub(super) fn are_parted_by_force(first: &Report, second: &Report) -> bool {
-    let is_recorded =
-        first.has_left(second) || second.has_left(first) || fork(first, second).is_some();
-    first.was_founded_with(second) && is_recorded
+/// Whether both clusters were forced from the same predecessor.
+pub(super) fn are_siblings(first: &Report, second: &Report) -> bool {
+    fork(first, second).is_some()
 }
 
 /// Finds the latest common ancestor from which both clusters were forced. Returns each side's
@@ -25,9 +20,8 @@ fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {
     found.filter(|_| first.cluster_id != second.cluster_id && first.was_founded_with(second))
 }
 
-/// Decides between two clusters that were both forced from the same old cluster. Returns whether
-/// `member` loses and has to stop, or `None` if the clusters are not related in this way. The loser
-/// stops only if the winner has a leader, except in the third case below.
+/// Whether `member` has to stop for its sibling `reporter`. The loser stops only if the winner has
+/// a leader, except in the third case below.
 ///
 /// - A sole voter loses to several voters, because the operator has built on their cluster.
 ///   Example: member 1 is forced, and members 4 and 5 join it. If member 2 is forced later, it
@@ -36,16 +30,16 @@ fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {
 ///   forced. If member 1 returns, it stops.
 /// - But if one member made both forces, the earlier wins. Example: an old volume of member 1
 ///   starts with the variable still set, and repeats the force. That second cluster stops.
-pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> Option<bool> {
-    let [member_force, reporter_force] = fork(member, reporter)?;
-    mutate!(SiblingsBothServe => return Some(false));
+pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> bool {
+    let Some([member_force, reporter_force]) = fork(member, reporter) else { return false };
+    mutate!(SiblingsBothServe => return false);
     let is_repeat = member_force.by == reporter_force.by;
     let is_later =
         (member_force.at_ms, member.cluster_id) > (reporter_force.at_ms, reporter.cluster_id);
     let [is_alone, reporter_is_alone] = [member, reporter].map(|report| report.voters.len() == 1);
     let yields = if is_alone == reporter_is_alone { is_later == is_repeat } else { is_alone };
     let is_convincing = reporter.has_quorum() || (is_repeat && is_later && reporter.has_history());
-    Some(yields && is_convincing)
+    yields && is_convincing
 }
 
 /// Whether `member` restored a backup again by accident, because `RAFT_RESTORE` was left set. The

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::raft::{Configuration, DirectoryId, EntryId, Index, Term};
 
-use super::compare::reason_to_stop;
+use super::relation::relation;
+use super::response::{Response, response};
 use super::*;
 
 fn id(raw: u64) -> NodeId {
@@ -54,6 +55,17 @@ fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local
         Survey::new(settings, &log),
         Local { now_ms: 0, log, met, is_store_unused: false, revision: 9 },
     )
+}
+
+/// Why `own` stops when `sender` answers at its listed address.
+fn reason_to_stop(own: &Report, sender: &Report) -> Option<FenceReason> {
+    let own = Report { targets: [sender.id].into(), ..own.clone() };
+    let meeting = Meeting { own: &own, sender, asked: Some(&sender.address) };
+    let settings = survey(1, 100, [11, 12, 13]).0.settings;
+    match response(relation(&meeting, &settings), &meeting) {
+        Response::Stop(reason) => Some(reason),
+        _ => None,
+    }
 }
 
 /// Each member's reason to stop, given the other's report.
@@ -115,15 +127,12 @@ fn old_cluster_stops_once_the_restored_cluster_has_a_quorum() {
 fn survey_compares_histories_only_when_the_member_addresses_match() {
     let (old, new) = (report(3, 100, [11, 12, 13]), report(1, 200, [21, 22, 0]));
     let calls = |target| Report { targets: [id(target)].into(), ..old.clone() };
-    assert!(same_cluster::are_compared(&calls(1), &new));
-    assert!(!same_cluster::are_compared(&calls(2), &new), "another member is expected there");
-    assert!(!same_cluster::are_compared(
-        &calls(1),
-        &Report { is_initial_member: false, ..new.clone() }
-    ));
+    assert!(meeting::are_compared(&calls(1), &new));
+    assert!(!meeting::are_compared(&calls(2), &new), "another member is expected there");
+    assert!(!meeting::are_compared(&calls(1), &Report { is_initial_member: false, ..new.clone() }));
     let mut elsewhere = new;
     elsewhere.members.insert(id(2), "elsewhere:5001".to_owned());
-    assert!(!same_cluster::are_compared(&calls(1), &elsewhere), "member 2's addresses differ");
+    assert!(!meeting::are_compared(&calls(1), &elsewhere), "member 2's addresses differ");
 }
 
 #[test]
@@ -168,14 +177,21 @@ fn forced(by: u64, at_ms: u64, voters: u64) -> Report {
 
 #[test]
 fn exactly_one_cluster_stops_when_two_members_each_force_a_new_cluster() {
+    let of_member_2 = |Report { cluster_id, ancestry, voters, leads, .. }| Report {
+        cluster_id,
+        ancestry,
+        voters,
+        leads,
+        ..report(2, 100, [11, 12, 13])
+    };
     for (yields, stands, case) in [
         (forced(1, 500, 1), forced(2, 600, 1), "the later force wins"),
         (forced(1, 500, 3), forced(2, 600, 3), "the later force wins if both have three voters"),
         (forced(2, 600, 1), forced(1, 500, 3), "a sole voter loses to several voters"),
-        (forced(1, 600, 1), forced(1, 500, 1), "a repeated force loses"),
+        (forced(1, 600, 2), of_member_2(forced(1, 500, 2)), "a repeated force loses"),
         (
             forced(1, 600, 1),
-            Report { leads: false, ..forced(1, 500, 2) },
+            Report { leads: false, ..of_member_2(forced(1, 500, 2)) },
             "a repeated force loses even to a leaderless cluster",
         ),
     ] {
