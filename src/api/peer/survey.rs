@@ -1,6 +1,6 @@
 //! `raft.v1.Survey`: members exchange reports of their data directories (`node::survey`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -8,7 +8,6 @@ use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use crate::net::address::HostPort;
 use crate::node::survey::{Ancestry, Answers, Force, Probe, Report, RestorePoint, legacy};
 use crate::proto::raft as wire;
 use crate::proto::raft::survey_client::SurveyClient;
@@ -19,13 +18,11 @@ use super::membership::{check_caller, parse_address};
 
 /// The maximum report size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
-/// Maximum addresses accepted from a report, since each may be stored on disk and dialled.
-const ADDRESSES_MAX: usize = 128;
 
 /// The metadata key for a [`wire::ReportDetails`].
 const DETAILS: &str = "details-bin";
-/// Maximum encoded size of a survey report's `ReportDetails`, which must fit into a header as
-/// base64. Above this size, the member list is left out.
+/// The maximum encoded size of the details, which must fit into a header as base64. Larger details
+/// leave their members to the message's list of addresses, as `ID=ADDRESS`.
 const DETAILS_BYTES_MAX: usize = 8 << 10;
 
 /// The metadata key for a [`wire::ReportAncestry`].
@@ -42,6 +39,8 @@ pub(crate) enum Answer {
     Report(Box<Report>),
     /// The peer runs release 0.1.0, which has no survey service.
     Unsupported,
+    /// A member runs there, but one side cannot decode the other's report. The value says why.
+    Unreadable(String),
     Silence,
 }
 
@@ -87,6 +86,9 @@ impl From<Result<Report, Status>> for Answer {
         match exchanged {
             Ok(report) => Self::Report(Box::new(report)),
             Err(status) if status.code() == Code::Unimplemented => Self::Unsupported,
+            Err(status) if matches!(status.code(), Code::InvalidArgument | Code::OutOfRange) => {
+                Self::Unreadable(status.message().to_owned())
+            }
             Err(_) => Self::Silence,
         }
     }
@@ -131,21 +133,45 @@ fn encode_ancestry(report: &Report) -> wire::ReportAncestry {
     }
 }
 
-fn decode_ancestry(ancestry: &wire::ReportAncestry) -> Ancestry {
-    let force = |&wire::ClusterForce { left, by, first, at_ms }| {
-        let first = first.map(decode_entry).unwrap_or_default();
-        Some(Force { left, by: NodeId::new(by)?, first, at_ms })
-    };
-    let restore = |wire::RestorePoint { hash, revision }| RestorePoint { hash, revision };
-    let forgotten = ancestry.forces.len().saturating_sub(Ancestry::FORCES_MAX);
-    Ancestry {
-        restore: ancestry.restore.map(restore),
-        forces: ancestry.forces[forgotten..].iter().filter_map(force).collect(),
-    }
+fn decode_id(raw: u64) -> Result<NodeId, Status> {
+    NodeId::new(raw).ok_or_else(|| Status::invalid_argument("the report has a member id of 0"))
 }
 
-fn attachment<M: Message + Default>(metadata: &MetadataMap, key: &str) -> Option<M> {
-    M::decode(metadata.get_bin(key)?.to_bytes().ok()?).ok()
+fn decode_ids(raw: Vec<u64>) -> Result<BTreeSet<NodeId>, Status> {
+    raw.into_iter().map(decode_id).collect()
+}
+
+fn decode_ancestry(ancestry: &wire::ReportAncestry) -> Result<Ancestry, Status> {
+    if ancestry.forces.len() > Ancestry::FORCES_MAX {
+        return Err(Status::invalid_argument("the report has too many forces"));
+    }
+    let force = |&wire::ClusterForce { left, by, first, at_ms }| {
+        let first = first.map(decode_entry).unwrap_or_default();
+        Ok(Force { left, by: decode_id(by)?, first, at_ms })
+    };
+    let restore = |wire::RestorePoint { hash, revision }| RestorePoint { hash, revision };
+    Ok(Ancestry {
+        restore: ancestry.restore.map(restore),
+        forces: ancestry.forces.iter().map(force).collect::<Result<_, Status>>()?,
+    })
+}
+
+/// The message in the header `key`. `None` if the header is absent, as in an earlier release.
+fn attachment<M: Message + Default>(
+    metadata: &MetadataMap,
+    key: &str,
+) -> Result<Option<M>, Status> {
+    let decode = |value: &BinaryMetadataValue| {
+        let message = value.to_bytes().ok().and_then(|bytes| M::decode(bytes).ok());
+        message.ok_or_else(|| Status::invalid_argument(format!("the header {key} is damaged")))
+    };
+    metadata.get_bin(key).map(decode).transpose()
+}
+
+/// Reads an `ID=ADDRESS` from a report's list of addresses. `None` for a plain address.
+fn overflowed_member(text: &str) -> Option<wire::Address> {
+    let (id, address) = text.split_once('=')?;
+    Some(wire::Address { id: id.parse().ok()?, address: address.to_owned() })
 }
 
 fn encode(
@@ -168,8 +194,10 @@ fn encode(
         starting: report.is_starting,
         members: report.members.into_iter().map(member).collect(),
     };
+    let mut addresses: Vec<String> = report.addresses.into_iter().collect();
     if details.encoded_len() > DETAILS_BYTES_MAX {
-        details.members.clear();
+        let members = details.members.drain(..);
+        addresses.extend(members.map(|wire::Address { id, address }| format!("{id}={address}")));
     }
     metadata.insert_bin(DETAILS, BinaryMetadataValue::from_bytes(&details.encode_to_vec()));
     let peer = |(id, directory): (&NodeId, &DirectoryId)| {
@@ -200,37 +228,38 @@ fn encode(
         committed: Some(encode_entry(report.committed)),
         probe: report.probe.map(|probe| encode_entry(probe.id)),
         probe_checksum: report.probe.map_or(0, |probe| probe.checksum),
-        addresses: report.addresses.into_iter().collect(),
+        addresses,
         started: report.started.into_iter().map(NodeId::get).collect(),
         removed: report.removed.into_iter().map(NodeId::get).collect(),
     }
 }
 
 fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Report, Status> {
-    let ids = |ids: Vec<u64>| ids.into_iter().filter_map(NodeId::new).collect();
-    let is_address = |address: &String| address.parse::<HostPort>().is_ok();
     parse_address(&report.address)?;
-    let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS);
+    let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS)?;
     let has_leader = details.as_ref().map(|details| details.has_leader);
-    let id = NodeId::new(report.id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
+    let id = decode_id(report.id)?;
     let details = details.unwrap_or(wire::ReportDetails {
         founder: legacy::is_initial_member(report.family),
         ..Default::default()
     });
-    let extension: Option<wire::ReportAncestry> = attachment(metadata, ANCESTRY);
+    let extension: Option<wire::ReportAncestry> = attachment(metadata, ANCESTRY)?;
     let first = details.forced_at.map(decode_entry).unwrap_or_default();
     let ancestry = match &extension {
-        Some(extension) => decode_ancestry(extension),
+        Some(extension) => decode_ancestry(extension)?,
         None => Ancestry { restore: None, forces: legacy::forces(id, &report.left, first) },
     };
     let extension = extension.unwrap_or_default();
-    let members = details.members.into_iter().filter(|member| is_address(&member.address));
-    let members = members.filter_map(|member| Some((NodeId::new(member.id)?, member.address)));
+    let overflowed = report.addresses.iter().filter_map(|text| overflowed_member(text));
+    let members = details.members.into_iter().chain(overflowed);
+    let members = members.map(|member| Ok((decode_id(member.id)?, member.address)));
+    let members = members.collect::<Result<_, Status>>()?;
+    let addresses = report.addresses.into_iter().filter(|text| overflowed_member(text).is_none());
     let mut directories = BTreeMap::new();
     let mut acknowledged = BTreeMap::new();
     let mut answers = BTreeMap::new();
     for peer in report.peers {
-        let Some(id) = NodeId::new(peer.id) else { continue };
+        let id = decode_id(peer.id)?;
         directories.insert(id, DirectoryId(peer.directory));
         acknowledged.extend(peer.acknowledged.map(|held| (id, decode_entry(held))));
         if peer.answers > 0 {
@@ -241,17 +270,17 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         id,
         address: report.address,
         cluster_id: report.cluster,
-        targets: ids(details.targets),
+        targets: decode_ids(details.targets)?,
         family: report.family,
         is_initial_member: details.founder,
         ancestry,
         names_backup: extension.names_backup,
         revision: extension.revision,
-        voters: ids(extension.voters),
-        reached: ids(extension.reached),
+        voters: decode_ids(extension.voters)?,
+        reached: decode_ids(extension.reached)?,
         has_leader,
         is_starting: details.starting,
-        members: members.take(ADDRESSES_MAX).collect(),
+        members,
         directory: DirectoryId(report.directory),
         process: report.process,
         founded_ms: report.origin_ms,
@@ -264,10 +293,10 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         probe: report
             .probe
             .map(|id| Probe { id: decode_entry(id), checksum: report.probe_checksum }),
-        addresses: report.addresses.into_iter().filter(is_address).take(ADDRESSES_MAX).collect(),
+        addresses: addresses.collect(),
         directories,
-        started: ids(report.started),
-        removed: ids(report.removed),
+        started: decode_ids(report.started)?,
+        removed: decode_ids(report.removed)?,
         acknowledged,
         answers,
     })
@@ -276,6 +305,7 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::MEMBERS_MAX;
 
     fn report() -> Report {
         let [one, two, three] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
@@ -350,14 +380,39 @@ mod tests {
     }
 
     #[test]
-    fn malformed_member_addresses_are_dropped_from_a_received_survey_report() {
-        let (mut local_report, mut metadata) = (report(), MetadataMap::new());
-        let malformed = "node3:5001\nemptied".to_owned();
-        local_report.addresses.insert(malformed.clone());
-        local_report.members.insert(local_report.id, malformed);
-        let mut sent = encode(local_report, Direction::Request, &mut metadata);
-        assert_eq!(decode(sent.clone(), &metadata).expect("valid"), report());
-        sent.address = "no address".to_owned();
-        decode(sent, &metadata).expect_err("the sender's address is malformed");
+    fn member_list_that_exceeds_the_header_arrives_whole() {
+        for (host_bytes, fits_header) in [(100, true), (250, false)] {
+            let member = |raw| (decode_id(raw).unwrap(), format!("{raw:a>host_bytes$}:5001"));
+            let members: BTreeMap<_, _> = (1..=MEMBERS_MAX as u64).map(member).collect();
+            let large =
+                Report { addresses: members.values().cloned().collect(), members, ..report() };
+            let mut metadata = MetadataMap::new();
+            let sent = encode(large.clone(), Direction::Request, &mut metadata);
+            let details: wire::ReportDetails = attachment(&metadata, DETAILS).unwrap().unwrap();
+            assert_eq!(!details.members.is_empty(), fits_header);
+            assert!(sent.encoded_len() < BYTES_MAX);
+            assert_eq!(decode(sent, &metadata).expect("valid"), large);
+        }
+    }
+
+    #[test]
+    fn damaged_report_is_unreadable_and_does_not_count_as_an_earlier_release() {
+        type Damage = fn(&mut wire::DirectoryReport, &mut MetadataMap);
+        fn garbage() -> BinaryMetadataValue {
+            BinaryMetadataValue::from_bytes(&[0xff])
+        }
+        let damages: [Damage; 5] = [
+            |_, metadata| drop(metadata.insert_bin(DETAILS, garbage())),
+            |_, metadata| drop(metadata.insert_bin(ANCESTRY, garbage())),
+            |sent, _| sent.removed.push(0),
+            |sent, _| sent.peers[0].id = 0,
+            |sent, _| sent.address = "no address".to_owned(),
+        ];
+        for (number, damage) in damages.into_iter().enumerate() {
+            let mut metadata = MetadataMap::new();
+            let mut sent = encode(report(), Direction::Response, &mut metadata);
+            damage(&mut sent, &mut metadata);
+            assert!(matches!(decode(sent, &metadata).into(), Answer::Unreadable(_)), "{number}");
+        }
     }
 }

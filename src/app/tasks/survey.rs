@@ -250,6 +250,17 @@ impl Task {
                 return self.on_report(ReportSource::Asked(&address), &peer_report).await;
             }
             Answer::Unsupported => self.survey.on_unsupported(&address),
+            Answer::Unreadable(why) => {
+                self.survey.on_unreadable(&address);
+                if self.is_unlogged(&address, Finding::Unreadable, 0) {
+                    warn!(
+                        addr = address,
+                        why,
+                        "{}",
+                        describe(&self.config, Finding::Unreadable, &address)
+                    );
+                }
+            }
             Answer::Silence => {
                 self.channels.remove(&address);
                 self.survey.on_silence(&address);
@@ -311,12 +322,19 @@ impl Task {
         {
             warn!(%error, "could not delete the record of a peer's earlier data directory");
         }
-        let key = (peer_report.address.clone(), finding);
-        if (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
-            && self.logged.insert(key, peer_report.process) != Some(peer_report.process)
-        {
-            log_finding(&self.config, finding, peer_report);
+        let Report { id, address, cluster_id, last, process, .. } = peer_report;
+        if self.is_unlogged(address, finding, *process) {
+            let (peer, cluster) = (id.get(), format!("{cluster_id:016x}"));
+            let what = describe(&self.config, finding, address);
+            warn!(peer, addr = address, cluster, peer_last = %last, "{what}");
         }
+    }
+
+    /// Whether `finding` is new for the `process` at `address`. Records the finding as logged.
+    fn is_unlogged(&mut self, address: &str, finding: Finding, process: u64) -> bool {
+        let key = (address.to_owned(), finding);
+        (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
+            && self.logged.insert(key, process) != Some(process)
     }
 
     async fn on_link(&mut self, event: LinkEvent) -> Option<Local> {
@@ -474,14 +492,14 @@ impl Task {
     }
 }
 
-fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
+fn describe(config: &NodeConfig, finding: Finding, address: &str) -> String {
     let what = match finding {
         Finding::Stranger => {
             "a peer turned out to be a member of another cluster: check the addresses in \
              RAFT_PEERS, RAFT_JOIN and `member list` of both clusters. See \"Another cluster\" in \
              docs/recovery.md"
         }
-        Finding::Rival => &Cause::Rival(peer_report.address.clone()).explain(config),
+        Finding::Rival => return Cause::Rival(address.to_owned()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
         Finding::Forced => {
             "a process at an unknown address belongs to a cluster that was created with \
@@ -507,7 +525,10 @@ fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
             "a peer has committed entries that this leader lacks, and has to stop: acknowledged \
              writes were lost. See \"A rolled-back volume\" in docs/recovery.md"
         }
+        Finding::Unreadable => {
+            "a peer and this member cannot read each other's reports, so they cannot compare their \
+             data directories. Check that a proxy between them passes all gRPC headers unchanged"
+        }
     };
-    let (peer, cluster) = (peer_report.id.get(), format!("{:016x}", peer_report.cluster_id));
-    warn!(peer, addr = peer_report.address, cluster, peer_last = %peer_report.last, "{what}");
+    what.to_owned()
 }

@@ -7,8 +7,6 @@
 //! Example: two clusters have members 1 to 3 and the same token. By a typo, member 1 of one cluster
 //! calls member 2 of the other. Their other addresses differ, so neither member stops.
 
-use std::collections::BTreeSet;
-
 use crate::raft::NodeId;
 use crate::storage::{Fence, FenceReason, Reporter};
 use crate::testpoints::mutate;
@@ -83,9 +81,7 @@ impl<'a> Meeting<'a> {
     /// The fence with which this member stops for `reason`. It names the sender as the witness.
     pub(super) fn fence(&self, reason: FenceReason) -> Fence {
         let Self { own, sender, .. } = *self;
-        let mut contacts: BTreeSet<&String> = sender.member_addresses().collect();
-        contacts.remove(&own.address);
-        let contacts = contacts.into_iter().cloned().collect();
+        let contacts = sender.contacts(&own.address);
         let newer = compare::newer(reason, own, sender);
         let reporter = Reporter { id: sender.id, address: sender.address.clone(), newer };
         Fence { reason, contacts, reporter: Some(reporter) }

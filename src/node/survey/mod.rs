@@ -89,7 +89,7 @@ const ORIGINAL_WAIT_MS: u64 = 5000;
 #[derive(Debug)]
 pub struct Survey {
     settings: Settings,
-    /// The addresses whose first survey has neither been answered nor failed yet.
+    /// The addresses that have yet to send a readable report, or to fail.
     pending: BTreeSet<String>,
     /// The initial members that answered without data.
     empty: BTreeSet<NodeId>,
@@ -214,6 +214,13 @@ impl Survey {
         self.pending.remove(address);
         self.left_out_at.take_if(|at| at == address);
         self.peers.forget(address);
+    }
+
+    /// Records that a member runs at `address`, but that its report cannot be read. That member may
+    /// have data, so an empty member forms no cluster meanwhile.
+    pub fn on_unreadable(&mut self, address: &str) {
+        self.on_silence(address);
+        self.pending.insert(address.to_owned());
     }
 
     /// Records that the process at `address` does not support surveys.

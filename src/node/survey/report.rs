@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
+use crate::raft::{
+    ADDRESS_BYTES_MAX, Configuration, DirectoryId, EntryId, Index, MEMBERS_MAX, NodeId,
+};
 use crate::storage::Ancestry;
 use crate::testpoints::mutate;
 
@@ -12,6 +14,8 @@ pub(crate) const FIRST_INDEX: Index = Index(1);
 
 /// The cluster id of a process that belongs to no cluster yet.
 const NO_CLUSTER: u64 = 0;
+
+const CONTACTS_MAX: usize = 2 * MEMBERS_MAX;
 
 /// The log and the membership of an engine at one moment.
 #[derive(Clone, Debug, Default)]
@@ -247,6 +251,17 @@ impl Report {
     /// Whether the sender's cluster began without data: it was not restored, imported or forced.
     pub(crate) fn began_empty(&self) -> bool {
         self.family == Some(self.cluster_id)
+    }
+
+    /// The addresses at which the member at `own_address` can reach the sender's cluster. A fence
+    /// stores them and messages print them, so only a bounded number of plain words count.
+    pub(crate) fn contacts(&self, own_address: &str) -> Vec<String> {
+        let is_word = |address: &str| {
+            (1..=ADDRESS_BYTES_MAX).contains(&address.len())
+                && address.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let others = self.member_addresses().filter(|at| *at != own_address && is_word(at));
+        others.collect::<BTreeSet<_>>().into_iter().take(CONTACTS_MAX).cloned().collect()
     }
 
     /// Whether the member `id` has ever run in the sender's cluster.

@@ -304,3 +304,24 @@ fn member_with_data_keeps_serving_while_its_lineage_is_not_stored() {
     assert!(survey.unstored_lineage().is_some());
     assert_eq!(survey.participation(&local), Participation::Full);
 }
+
+#[test]
+fn empty_member_forms_no_cluster_while_a_report_is_unreadable() {
+    let (mut survey, mut local) = empty_member();
+    survey.settings.forms_at_once = true;
+    local.now_ms = SETTLE_MS;
+    survey.on_silence("node1:5001");
+    survey.on_silence("node2:5001");
+    survey.on_unreadable("node3:5001");
+    assert_eq!(survey.participation(&local), Participation::Waiting);
+    survey.on_silence("node3:5001");
+    assert_eq!(survey.participation(&local), Participation::Campaigning);
+}
+
+#[test]
+fn contacts_of_a_fence_are_the_other_members_with_plain_addresses() {
+    let mut sender = report(2, 100, [11, 12, 13]);
+    sender.members.insert(id(4), "node4:5001\nemptied".to_owned());
+    sender.members.insert(id(5), String::new());
+    assert_eq!(sender.contacts("node1:5001"), ["node2:5001", "node3:5001"]);
+}

@@ -159,4 +159,6 @@ pub enum Finding {
     Ahead,
     /// This member leads, and the sender's committed entries differ from this member's entries.
     Contradicts,
+    /// The sender's report cannot be decoded, or the sender cannot decode this member's.
+    Unreadable,
 }

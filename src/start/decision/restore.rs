@@ -186,7 +186,7 @@ fn can_rebuild(report: &Report, identity: &Identity) -> bool {
 }
 
 fn emptied(report: &Report, identity: &Identity) -> Fence {
-    let contacts = report.members.values().filter(|at| **at != identity.address).cloned().collect();
+    let contacts = report.contacts(identity.address.as_str());
     let reporter = Reporter { id: report.id, address: report.address.clone(), newer: Newer::There };
     Fence { reason: FenceReason::Emptied, contacts, reporter: Some(reporter) }
 }
