@@ -400,6 +400,9 @@ instruments! {
         RestoredMinorityStops = "a restore of a minority stops the serving majority",
         RivalUnreported = "two clusters that serve beside each other report nothing",
         LiveMemberReplaced = "`RAFT_REPLACES` removes a member that answers",
+
+        // Bugs that show when settings are copied or left set.
+        DamagedLogCleared = "a restore clears a log whose beginning is damaged",
     }
 }
 

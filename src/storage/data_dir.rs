@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use crate::raft::types::{Configuration, DirectoryId, EntryId, HardState, Index, SnapshotMeta};
-use crate::testpoints::{Mark, mark};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Error};
@@ -22,7 +22,7 @@ use super::reserve::with_reserve;
 use super::snapshot::{self, SnapshotInfo, SnapshotReader, SnapshotStore};
 use super::wal::frame::Place;
 use super::wal::options::Options;
-use super::wal::reader::{Record, WalReader};
+use super::wal::reader::{self, Record, WalReader};
 use super::wal::record::LogRecord;
 use super::wal::segment::{self, GroupReader, Next};
 use super::wal::spare::SpareJob;
@@ -159,18 +159,28 @@ fn writer<D: Disk>(disk: &D) -> Option<Identity> {
     of_log.chain(of_snapshots).next()
 }
 
-/// Whether the directory has data worth keeping: a snapshot, or log entries beyond the first
+/// Whether the directory may have data worth keeping: a snapshot, or log entries beyond the first
 /// leader's initial entry. A snapshot at index 1 is the backup with which a cluster begins, and
-/// does not count. Takes no lock. An unreadable file counts as data, and [`open`] reports it.
+/// does not count. Takes no lock.
+///
+/// A start may clear a directory without data. So the answer is false only if the whole log was
+/// read without a fault. A damaged or missing log counts as data, and [`open`] reports it.
 pub fn has_data<D: Disk>(disk: &D) -> bool {
     let Ok(names) = disk.list() else { return true };
-    names.iter().any(|name| match segment::parse_name(name) {
+    let holds_data = |name: &String| match segment::parse_name(name) {
         Some(number) => has_second_entry(disk, number).unwrap_or(true),
         None => snapshot::parse_file_name(name).is_some_and(|last| last.index > Index(1)),
-    })
+    };
+    let is_blank_log = |identity| {
+        mutate!(DamagedLogCleared => return true);
+        let last = reader::last_entry(disk, identity);
+        last.is_ok_and(|last| last.is_some_and(|last| last.index <= Index(1)))
+    };
+    let owner = || identity_file::read(disk).ok().flatten();
+    names.iter().any(holds_data) || owner().is_some_and(|identity| !is_blank_log(identity))
 }
 
-/// Whether segment `number` has an entry with an index above 1.
+/// Whether segment `number` has an entry with an index above 1. Fails if the segment is damaged.
 fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
     let mut reader = GroupReader::open(disk, number)?;
     while let Next::Group(group) = reader.next()? {
@@ -180,7 +190,8 @@ fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
             }
         }
     }
-    Ok(false)
+    mutate!(DamagedLogCleared => return Ok(false));
+    reader.examine_rest().map(|_| false)
 }
 
 /// Removes the member's data from a lost or damaged directory, so that the member can rejoin with

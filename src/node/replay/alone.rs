@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use crate::node::workers::committed::{command_of, position_of};
 use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::{self, Disk};
 
@@ -46,15 +45,7 @@ impl<D: Disk> Replayed<D> {
         directory: DirectoryId,
         now: Duration,
     ) -> Result<(), storage::Error> {
-        let mut machine = std::mem::take(&mut self.machine);
-        for entry in
-            self.restored.entries.iter().filter(|entry| entry.id.index > self.applied.index)
-        {
-            if let Some(command) = command_of(entry).map_err(|_| self.wal.of_later_release())? {
-                // Ignore the result: a command that the store rejects still counts as applied.
-                let _ = machine.apply(position_of(entry.id), command);
-            }
-        }
+        let machine = self.take_machine_at_end()?;
         self.config = self.restored.membership().alone(id);
         self.config.directories.insert(id, directory);
         self.restart_with(self.next_alone(), &machine.bumped(now))

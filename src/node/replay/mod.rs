@@ -81,6 +81,19 @@ impl<D: Disk> Replayed<D> {
         *hard_state == HardState::default() && base.last == EntryId::default() && entries.is_empty()
     }
 
+    /// Takes the state machine, with all entries of the log applied, committed or not.
+    pub(crate) fn take_machine_at_end(&mut self) -> Result<Machine, storage::Error> {
+        let mut machine = std::mem::take(&mut self.machine);
+        let entries = self.restored.entries.iter();
+        for entry in entries.filter(|entry| entry.id.index > self.applied.index) {
+            if let Some(command) = command_of(entry).map_err(|_| self.wal.of_later_release())? {
+                // Ignore the result: a command that the store rejects still counts as applied.
+                let _ = machine.apply(position_of(entry.id), command);
+            }
+        }
+        Ok(machine)
+    }
+
     /// Gives a new member a snapshot to start with, in place of the first entry of its log.
     /// `produce` passes the chunks of the snapshot to its callback. The caller must replay the
     /// directory again afterwards.

@@ -92,7 +92,8 @@ pub(in crate::start) enum ImportAct {
 pub(in crate::start) enum ClusterAct {
     /// Send a join request to the member at `join_target`.
     Join { join_target: HostPort, applicant: Applicant, replaces: Option<NodeId> },
-    /// Unfence the data directory and delete its files. Used only if it holds no client write.
+    /// Unfence the data directory and delete its files. If a replay finds a client's write or
+    /// damage, record a late write instead.
     Clear,
     /// Read the backup in `RAFT_RESTORE`, and make a plan for it.
     ReadBackup,

@@ -1,7 +1,10 @@
 //! The second startup phase, which determines the cluster in which the member starts.
 
-use crate::raft::DirectoryId;
+use crate::node::replay::{self, replay};
+use crate::raft::{Configuration, DirectoryId};
 use crate::start::decision::{self, ClusterAct, Search};
+use crate::start::error::StartError;
+use crate::start::file_system::FileSystem;
 use crate::start::identity::Bootstrap;
 use crate::start::join;
 use crate::start::platform::Platform;
@@ -10,7 +13,7 @@ use crate::start::round::Round;
 use crate::storage;
 
 use super::Start;
-use super::runner::PhaseFailure;
+use super::runner::{PhaseFailure, Runner};
 
 impl<P: Platform> Start<'_, P> {
     /// Determines the member's cluster, and waits to be accepted if it has to join. With
@@ -43,6 +46,9 @@ impl<P: Platform> Start<'_, P> {
                         }
                     }
                 }
+                ClusterAct::Clear if runner.may_have_client_data()? => {
+                    runner.facts.held.own.has_late_writes = true;
+                }
                 ClusterAct::Clear => {
                     storage::clear(&runner.disk()?)?;
                     runner.read_own_directory()?;
@@ -67,6 +73,24 @@ impl<P: Platform> Start<'_, P> {
                     return Ok(cluster);
                 }
             }
+        }
+    }
+}
+
+impl<P: Platform> Runner<'_, P> {
+    /// Replays the log of a fenced directory, and returns whether it has a client's write or
+    /// damage. The fence is no proof of an unused log, because files may have been put back.
+    fn may_have_client_data(&self) -> Result<bool, StartError> {
+        let own = &self.facts.held.own;
+        // A directory without an owner is one whose clearing was interrupted.
+        let Some(owner) = own.owner.filter(|_| own.has_history) else { return Ok(false) };
+        let disk = self.disk()?;
+        let options = self.platform.files().log_sizes(&disk)?;
+        let first = Configuration::default();
+        match replay(&disk, options, owner, &first, self.config.log_cache_bytes) {
+            Ok(mut replayed) => Ok(!replayed.take_machine_at_end()?.store().is_unused()),
+            Err(replay::Error::Storage(storage::Error::Corrupt { .. })) => Ok(true),
+            Err(error) => Err(error.into()),
         }
     }
 }

@@ -6,7 +6,7 @@ use harness::sweep;
 use crate::storage::testing::rng::Rng;
 use crate::storage::testing::{Fault, SimDisk};
 use crate::storage::wal::frame;
-use crate::storage::{Error, Options};
+use crate::storage::{Error, Options, has_data};
 
 use super::model::*;
 
@@ -48,6 +48,37 @@ fn newest(disk: &SimDisk) -> String {
 
 fn is_damage(error: &Error) -> bool {
     matches!(error, Error::Corrupt { .. } | Error::Version { .. })
+}
+
+#[test]
+fn directory_counts_as_blank_only_if_its_whole_log_is_readable_and_blank() {
+    type Damage = fn(&SimDisk);
+    let with_entries = |count| {
+        let disk = SimDisk::new(1);
+        let (mut dir, _) = reopen(&disk, small()).unwrap();
+        for index in 1..=count {
+            dir.wal.append(hard_state(1, 1, 0), None, &[command(index, 1, vec![1; 300])]).unwrap();
+            dir.wal.sync().unwrap();
+        }
+        disk
+    };
+    let zero_beginning: Damage = |disk| disk.rot(&newest(disk), |bytes| bytes[..512].fill(0));
+    let damages: [(Damage, &str); 4] = [
+        (zero_beginning, "the first sector is blank"),
+        (|disk| disk.rot(&newest(disk), |bytes| bytes.fill(0)), "the segment is blank"),
+        (|disk| disk.rot(&newest(disk), Vec::clear), "the segment is empty"),
+        (|disk| disk.lose_file(&newest(disk)), "the segment is missing"),
+    ];
+    for (damage, what) in damages {
+        let disk = with_entries(3);
+        damage(&disk);
+        assert!(has_data(&disk), "{what}");
+    }
+    let without_owner = with_entries(3);
+    zero_beginning(&without_owner);
+    without_owner.lose_file("identity");
+    assert!(has_data(&without_owner));
+    assert_eq!([0, 1, 2].map(|count| has_data(&with_entries(count))), [false, false, true]);
 }
 
 #[test]

@@ -69,9 +69,7 @@ impl<D: Disk> WalReader<D> {
     ) -> Result<Option<Self>, Error> {
         options.check();
         let names = disk.list().context("list", || disk.path(""))?;
-        let mut numbers: Vec<u64> =
-            names.iter().filter_map(|name| segment::parse_name(name)).collect();
-        numbers.sort_unstable();
+        let numbers = segment_numbers(&names);
         let Some(newest) = numbers.last().copied() else {
             return Ok(None);
         };
@@ -263,6 +261,22 @@ fn rewrite(file: &impl DiskFile, from: u64, to: u64) -> std::io::Result<()> {
         at += bytes as u64;
     }
     Ok(())
+}
+
+/// The last entry of the log of `identity`, found as [`WalReader::open`] finds it, but without the
+/// directory's lock. `None` if the directory holds no segment at all.
+pub(crate) fn last_entry<D: Disk>(disk: &D, identity: Identity) -> Result<Option<EntryId>, Error> {
+    let numbers = segment_numbers(&disk.list().context("list", || disk.path(""))?);
+    let Some(newest) = numbers.last() else { return Ok(None) };
+    let (active, _) = find_active(disk, *newest, &numbers)?;
+    Ok(Some(scan_active(disk, active, identity)?.state.last))
+}
+
+/// The numbers of the segments among `names`, in ascending order.
+fn segment_numbers(names: &[String]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::parse_name(name)).collect();
+    numbers.sort_unstable();
+    numbers
 }
 
 /// Finds the active segment, which is the newest one with a start record. Also returns the numbers
