@@ -65,6 +65,11 @@ pub enum Cause {
     Restoring {
         failures: Vec<String>,
     },
+    /// This initial member proposes a revision for the restore that lies in the future.
+    ClockAhead {
+        id: NodeId,
+        address: String,
+    },
     /// The member in `RAFT_REPLACES` does not answer this node, but the cluster still reaches it.
     ReplacedMemberRuns(NodeId),
     /// A second cluster serves at this address.

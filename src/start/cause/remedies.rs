@@ -14,8 +14,8 @@ use crate::start::remedy::Action::{
     EmptyEtcdDirectory, ForbidBootstrap, Force, ImportStaleFiles, JoinNewMembers, JoinOnly,
     ListPresentMembers, Migrate, MoveDataAway, MoveEtcdFilesAway, MoveImportAway,
     NameMembersWithData, OnAllMembers, OverrideAddresses, RemoveMembers, RequestCode,
-    RestoreBackup, RestoreDatabase, Revert, RevertAll, RunEtcd, StartAgain, StartAll, StartOthers,
-    Stop, StopAll, TakeId, Unset, UpdateAddress,
+    RestoreBackup, RestoreDatabase, Revert, RevertAll, RunEtcd, SetClocks, StartAgain, StartAll,
+    StartOthers, Stop, StopAll, TakeId, Unset, UpdateAddress,
 };
 use crate::start::remedy::{Correction, Deployment, Party, Remedy, Variable, When};
 use crate::storage::{Fence, FenceReason};
@@ -102,6 +102,7 @@ impl Cause {
             Self::Restoring { .. } => Remedy::of(When::Always, [StartOthers])
                 .or(When::DataIsElsewhere, [NameMembersWithData])
                 .or(When::NoMemberHasData, [RestoreBackup]),
+            Self::ClockAhead { .. } => Remedy::of(When::Always, [SetClocks, StopAll, StartAll]),
             Self::ReplacedMemberRuns(_) => {
                 Remedy::of(When::ToReplace, [Stop(Party::ReplacedMember)])
                     .or(When::Otherwise, [Unset(Variable::Replaces), StartAgain])

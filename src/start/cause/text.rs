@@ -45,6 +45,11 @@ impl Cause {
                     details(failures)
                 )
             }
+            Self::ClockAhead { id, address } => format!(
+                "does not restore the backup yet, because member {id} at {address} proposes a \
+                 revision that is over a minute ahead of this machine's clock. The next restore \
+                 could then lower the revision"
+            ),
             Self::ReplacedMemberRuns(id) => format!(
                 "is configured to replace member {id} (RAFT_REPLACES), and waits because that \
                  member still answers the cluster"

@@ -1,8 +1,8 @@
 //! Whether a member begins with a backup (`RAFT_RESTORE`), and at which revision (ADR 56).
 //!
 //! With the bump `auto`, each initial member proposes a revision derived from its clock, and all
-//! adopt the highest. The cluster id depends on the revision, so members that disagree never share
-//! a log.
+//! adopt the highest, unless it is ahead of their own clocks. The cluster id depends on the
+//! revision, so members that disagree never share a log.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -110,6 +110,16 @@ impl Rules<'_> {
                 Some(_) | None => return Break(Step::Fence(emptied(report, identity))),
             }
         }
+        // A proposal from the future would make the next restore lower the revision. Earlier
+        // proposals are normal, because each member proposes once, at its start.
+        let limit = plan.revision_limit(self.facts.unix_time);
+        let is_ahead = |report: &&&Report| {
+            mutate!(FastClockFollowed => return false);
+            report.is_inquiry() && revision_of(report).is_some_and(|revision| revision > limit)
+        };
+        if let Some(Report { id, address, .. }) = reports.iter().find(is_ahead) {
+            return Break(Step::Wait(Cause::ClockAhead { id: *id, address: address.clone() }));
+        }
         // Prefer the revision that most members have already restored, because they cannot change
         // it. Break a tie by the highest revision. Example: member 2 has restored at revision 40,
         // so member 1 drops its proposal of 50.
@@ -135,7 +145,7 @@ impl Rules<'_> {
         }
         let lacking = answers.iter().filter(|(at, _)| missing.iter().any(|peer| peer.addr == **at));
         let failures =
-            lacking.map(|(at, answer)| format!("{at}: {}", disagreement(answer, family)));
+            lacking.map(|(at, answer)| format!("{at}: {}", disagreement(answer, family, plan)));
         Break(Step::Wait(Cause::Restoring { failures: failures.collect() }))
     }
 
@@ -191,7 +201,10 @@ fn emptied(report: &Report, identity: &Identity) -> Fence {
     Fence { reason: FenceReason::Emptied, contacts, reporter: Some(reporter) }
 }
 
-fn disagreement(answer: &Answer, family: Option<u64>) -> &'static str {
+fn disagreement(answer: &Answer, family: Option<u64>, plan: Plan) -> &'static str {
+    let has_same_backup = |report: &Report| {
+        report.ancestry.restore.is_some_and(|point| point.hash == plan.point.hash)
+    };
     match answer {
         Answer::Report(report) if report.has_history() => {
             "that member still has its data directory"
@@ -199,6 +212,9 @@ fn disagreement(answer: &Answer, family: Option<u64>) -> &'static str {
         Answer::Report(report) if !report.names_backup => "that member lacks RAFT_RESTORE",
         Answer::Report(report) if report.family != family => {
             "that member has a different cluster token or different initial members"
+        }
+        Answer::Report(report) if has_same_backup(report) => {
+            "that member proposes another revision: compare the clocks, and see its log"
         }
         Answer::Report(_) => "that member has a different backup file or revision bump",
         Answer::Yes => "that member refuses this member's certificate or secret",

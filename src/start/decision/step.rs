@@ -23,6 +23,8 @@ use crate::storage::Fence;
 pub(in crate::start) struct StartFacts {
     pub held: Description,
     pub round: Round,
+    /// The time since 1970.
+    pub unix_time: Duration,
     /// How long the current startup phase has been waiting.
     pub waited: Duration,
     /// Whether this phase has completed a [`Step::Listen`].

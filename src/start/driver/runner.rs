@@ -66,6 +66,7 @@ impl<'a, P: Platform> Runner<'a, P> {
         decide: impl Fn(&NodeConfig, &StartFacts) -> Decision<A>,
     ) -> Result<A, PhaseFailure> {
         loop {
+            self.facts.unix_time = self.platform.unix_time();
             let Decision { step, warnings } = decide(self.config, &self.facts);
             let is_new = |warning: &String| self.warned.insert(warning.clone());
             warnings.into_iter().filter(is_new).for_each(|warning| warn!("{warning}"));

@@ -63,6 +63,8 @@ pub enum Action {
     AlignRestore,
     /// Name the members' present addresses in `RAFT_PEER_OVERRIDES`.
     OverrideAddresses,
+    /// Set the clocks of all machines to the right time.
+    SetClocks,
     Unset(Variable),
     /// Set `RAFT_FORCE_NEW_CLUSTER` so that the member prints a confirmation code.
     RequestCode,
@@ -226,6 +228,7 @@ impl Action {
             Self::OverrideAddresses => {
                 "list the peers' new addresses in RAFT_PEER_OVERRIDES (ID=HOST:PORT,...)".into()
             }
+            Self::SetClocks => "set the clocks of all machines to the right time".into(),
             Self::Unset(variable) => format!("unset {}", variable.text()),
             Self::RequestCode => "set RAFT_FORCE_NEW_CLUSTER=true".into(),
             Self::Confirm(_) => "set RAFT_FORCE_NEW_CLUSTER to that code".into(),

@@ -26,6 +26,9 @@ use super::error::{RestoreError, StartError};
 
 pub(super) use archive::{remove_staged, stage};
 
+/// How far a peer's clock may be ahead in a restore with the bump `auto`.
+const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
+
 /// The multiplier for hash mixing. It is odd, so different inputs give different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -71,6 +74,12 @@ impl Plan {
             saved_revision,
             point: RestorePoint { hash: bumped.hash(), revision: bumped.revision() },
         }
+    }
+
+    /// The highest revision that this member accepts from a peer, if the time since 1970 is `now`.
+    pub(super) fn revision_limit(self, now: Duration) -> i64 {
+        let raised = |now| raised_revision(self.saved_revision, now);
+        raised(now).max(raised(now + CLOCK_SKEW_MAX)).max(self.point.revision)
     }
 
     /// A hash that identifies the restored state. Without a revision bump, it equals the hash of
