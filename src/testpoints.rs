@@ -404,6 +404,7 @@ instruments! {
         // Bugs that show when settings are copied or left set.
         DamagedLogCleared = "a restore clears a log whose beginning is damaged",
         FastClockFollowed = "the bump `auto` follows a clock that is hours ahead",
+        SecondRestoreUnreported = "an ignored `RAFT_RESTORE` is not reported after an earlier restore",
     }
 }
 

@@ -32,7 +32,7 @@ pub use export::Export;
 pub(crate) use footprint::{Footprint, Size};
 pub(crate) use prefixes::largest_prefixes;
 pub use reader::{Error, Source};
-pub(crate) use reader::{OnDisk, has_hash};
+pub(crate) use reader::{OnDisk, has_hash, hash};
 pub use restore::Backup;
 pub use schema::STORAGE_VERSION;
 

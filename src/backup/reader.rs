@@ -130,6 +130,18 @@ pub(crate) fn has_hash<S: Source + ?Sized>(source: &S) -> bool {
     source.len_bytes() % BLOCK_BYTES == HASH_BYTES
 }
 
+/// The first eight bytes of the database's SHA-256. A hash at the end of the file is not verified,
+/// so that a large file need not be read.
+pub(crate) fn hash<S: Source + ?Sized>(source: &S) -> Result<u64, Error> {
+    let mut hash = [0; HASH_BYTES as usize];
+    if has_hash(source) {
+        source.read_at(&mut hash, database_bytes(source)?)?;
+    } else {
+        hash = verify(source)?;
+    }
+    Ok(u64::from_le_bytes(*hash.first_chunk().expect("a SHA-256 has 32 bytes")))
+}
+
 /// Computes the SHA-256 of the database. Fails if the file ends with a different hash.
 pub(super) fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; HASH_BYTES as usize], Error> {
     let end = database_bytes(source)?;

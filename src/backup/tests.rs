@@ -260,6 +260,7 @@ fn backup_without_a_trailing_hash_is_read_and_its_structure_checked() {
     assert_eq!(keys(database), keys(OF_ETCD));
     let hash = |file| Backup::read(file).expect("a sound file").hash();
     assert_eq!(hash(database), hash(OF_ETCD));
+    assert_eq!([database, OF_ETCD].map(|file| super::hash(file).unwrap()), [hash(OF_ETCD); 2]);
 
     let database = exported(&filled(300), 100);
     for end in (0..database.len()).step_by(PAGE_BYTES) {

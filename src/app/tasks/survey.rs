@@ -19,8 +19,8 @@ use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::app::tasks::fencing::{self, StopReason};
 use crate::config::NodeConfig;
 use crate::node::survey::{
-    Due, Finding, Lineage, Local, Participation, Report, ReportSource, SURVEY_RETRY_MS, Settings,
-    Stall, Survey, Verdict,
+    Due, Finding, Lineage, Local, Participation, Report, ReportSource, RestoreOutcome,
+    SURVEY_RETRY_MS, Settings, Stall, Survey, Verdict,
 };
 use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::os::sync::MutexExt;
@@ -204,7 +204,7 @@ async fn run(
         if !is_at_rest {
             next_poll = next_poll.min(next_multiple_since(began, POLL_INTERVAL));
         }
-        task.report_conditions();
+        task.report_conditions(&local);
         task.report_stall(&local);
     }
     drop((calls, links));
@@ -426,11 +426,13 @@ impl Task {
         }
     }
 
-    fn report_conditions(&self) {
+    fn report_conditions(&self, local: &Local) {
         let mut conditions = self.member.handle.conditions();
         conditions.rivals = self.survey.rivals();
         conditions.is_rolled_back = self.survey.is_rolled_back();
-        conditions.is_restore_ignored = self.survey.is_restore_ignored();
+        let restore = self.survey.restore_outcome(&local.log);
+        conditions.is_restore_ignored = restore == Some(RestoreOutcome::Ignored);
+        conditions.is_restore_unverified = restore == Some(RestoreOutcome::Unknown);
     }
 
     /// If the member has been unable to serve for a while, logs the reason and the remedy. A member

@@ -61,8 +61,10 @@ pub struct Conditions {
     pub(crate) rivals: Vec<String>,
     /// The member lacks entries that it acknowledged, and refuses clients until it is rebuilt.
     pub(crate) is_rolled_back: bool,
-    /// The member runs with `RAFT_RESTORE` in a cluster that began empty.
+    /// The member runs with `RAFT_RESTORE` in a cluster that did not begin with that backup.
     pub(crate) is_restore_ignored: bool,
+    /// The member runs with `RAFT_RESTORE`, and cannot compare that backup with its cluster's.
+    pub(crate) is_restore_unverified: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
     /// How far this replica lags behind its cluster. `None` for other kinds of member.

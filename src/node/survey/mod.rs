@@ -20,6 +20,7 @@
 //! | `same_history` | a member whose log contradicts or lacks committed entries stops |
 //! | `clones` | of two processes with one directory, the one at the member's address wins |
 //! | `rivals` | a second serving cluster that may get the same clients is reported |
+//! | `backup` | a `RAFT_RESTORE` with which the cluster did not begin is reported |
 //! | `bootstrap` | when empty members form a cluster |
 //! | `lineage` | a member stores its cluster's lineage before it receives data |
 //! | `participation` | when the member takes part, and votes |
@@ -27,6 +28,7 @@
 //! | `schedule` | when each address is surveyed |
 //! | `legacy` | what is assumed about peers of earlier releases |
 
+mod backup;
 mod bootstrap;
 mod clones;
 mod compare;
@@ -62,6 +64,8 @@ use rivals::Rivals;
 use schedule::Schedule;
 
 pub(crate) use crate::storage::{Ancestry, Force, RestorePoint};
+pub use backup::{NamedBackup, RestoreOutcome};
+pub(crate) use backup::{backup_fingerprint, restored_cluster_id};
 pub use bootstrap::Formation;
 pub use lineage::Lineage;
 pub(crate) use report::FIRST_INDEX;
@@ -186,11 +190,6 @@ impl Survey {
     /// The addresses of other serving clusters that this cluster's clients may reach by mistake.
     pub fn rivals(&self) -> Vec<String> {
         self.rivals.addresses()
-    }
-
-    /// Whether `RAFT_RESTORE` is set in a cluster that began without a backup.
-    pub fn is_restore_ignored(&self) -> bool {
-        self.settings.names_backup && self.settings.lineage.family == Some(self.settings.cluster_id)
     }
 
     /// Whether the member is known to lack entries that it acknowledged.
@@ -327,7 +326,7 @@ impl Survey {
             family: settings.lineage.family,
             is_initial_member: settings.is_initial_member,
             ancestry: settings.lineage.ancestry.clone(),
-            names_backup: settings.names_backup,
+            names_backup: settings.backup.is_some(),
             revision: local.revision,
             voters: log.config.voters.clone(),
             reached: self.peers.ids(),

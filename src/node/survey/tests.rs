@@ -41,7 +41,7 @@ fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local
         cluster_id: 7,
         is_initial_member: true,
         is_launched: false,
-        names_backup: false,
+        backup: None,
         imported: None,
         directory: met[&id(member)],
         process: member,
@@ -324,4 +324,34 @@ fn contacts_of_a_fence_are_the_other_members_with_plain_addresses() {
     sender.members.insert(id(4), "node4:5001\nemptied".to_owned());
     sender.members.insert(id(5), String::new());
     assert_eq!(sender.contacts("node1:5001"), ["node2:5001", "node3:5001"]);
+}
+
+#[test]
+fn restore_counts_as_ignored_unless_the_cluster_began_with_the_named_file() {
+    use RestoreOutcome::{Ignored, Restored, Unknown};
+    let restored = |bump| restored_cluster_id(7, backup_fingerprint(5, bump));
+    let by_auto = Some(RestorePoint { hash: 5, revision: 900 });
+    for (first_id, restore, hash, bump, expected, case) in [
+        (7, None, Some(5), 0, Ignored, "the cluster began empty"),
+        (7, None, None, 0, Ignored, "the cluster began empty, and the file is gone"),
+        (restored(0), None, Some(5), 0, Restored, "the same file"),
+        (restored(0), None, Some(6), 0, Ignored, "another file"),
+        (restored(0), None, Some(5), 10, Restored, "the same file, and a bump was set since"),
+        (restored(10), None, Some(5), 10, Restored, "the same file and bump"),
+        (restored(800), by_auto, Some(5), 0, Restored, "the same file with `auto`"),
+        (restored(800), by_auto, Some(6), 0, Ignored, "another file with `auto`"),
+        (restored(800), by_auto, None, 0, Unknown, "the file is gone"),
+        (8, None, Some(5), 0, Ignored, "the cluster was imported"),
+    ] {
+        for is_forced in [false, true] {
+            let (mut survey, local) = survey(1, 100, [11, 12, 13]);
+            let force = Force { left: first_id, by: id(1), first: EntryId::default(), at_ms: 0 };
+            let forces = is_forced.then_some(force).into_iter().collect();
+            survey.settings.cluster_id = if is_forced { 99 } else { first_id };
+            survey.settings.lineage.ancestry = Ancestry { restore, forces };
+            assert_eq!(survey.restore_outcome(&local.log), None, "{case}");
+            survey.settings.backup = Some(NamedBackup { hash, bump });
+            assert_eq!(survey.restore_outcome(&local.log), Some(expected), "{case}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::Fence;
 
+use super::backup::NamedBackup;
 use super::bootstrap::Formation;
 use super::lineage::Lineage;
 use super::report::LogView;
@@ -50,8 +51,8 @@ pub struct Settings {
     /// Whether the member runs with etcd's flags. Its id is then derived from its name, and its
     /// list of initial members may be out of date.
     pub is_launched: bool,
-    /// See [`Report::names_backup`](super::Report::names_backup).
-    pub names_backup: bool,
+    /// The backup in `RAFT_RESTORE`, if that variable is set.
+    pub backup: Option<NamedBackup>,
     /// The end of etcd's log, if this member's history began with an import.
     pub imported: Option<EntryId>,
     /// The id of this member's data directory.

@@ -38,7 +38,7 @@ pub enum Cause {
     /// set.
     HalfRestored(u64),
     HalfReplayed,
-    /// `RAFT_RESTORE` is set, and the directory belongs to a cluster that began empty.
+    /// `RAFT_RESTORE` is set, and the directory belongs to a cluster that began without the backup.
     RestoreIgnored,
 
     // The cluster.

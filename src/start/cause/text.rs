@@ -32,7 +32,7 @@ impl Cause {
             Self::HalfReplayed => "a restore from the archive was interrupted".into(),
             Self::RestoreIgnored => format!(
                 "the backup was not restored, because {directory} belongs to a cluster that began \
-                 empty"
+                 without it"
             ),
             Self::AlreadyForced(at) => format!(
                 "a new cluster was already forced from this cluster (RAFT_FORCE_NEW_CLUSTER), \

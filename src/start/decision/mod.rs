@@ -16,7 +16,7 @@ mod tests;
 use std::ops::ControlFlow::{Break, Continue};
 
 use crate::config::{BootstrapPolicy, ForceNewCluster, NodeConfig};
-use crate::node::survey::Formation;
+use crate::node::survey::{Formation, restored_cluster_id};
 use crate::raft::{Configuration, NodeId};
 use crate::storage::{self, Fence, FenceReason};
 use crate::testpoints::mutate;
@@ -337,9 +337,7 @@ impl Rules<'_> {
             // With an automatic id, the recorded cluster id wins over the settings. etcd ignores
             // `--initial-cluster` once it has data, so operators change that flag freely.
             (Some(owner), _) if config.node_id_is_auto => owner.cluster_id,
-            (_, Some(fingerprint)) => {
-                super::restore::cluster_id(identity.plain_cluster_id, fingerprint)
-            }
+            (_, Some(fingerprint)) => restored_cluster_id(identity.plain_cluster_id, fingerprint),
             (_, None) => identity.plain_cluster_id,
         };
         let peers = identity.peer_addresses();

@@ -6,11 +6,11 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
-use crate::node::survey::Report;
+use crate::node::survey::{Report, restored_cluster_id};
 use crate::start::cause::Cause;
 use crate::start::directory::Log;
 use crate::start::identity::{Bootstrap, Identity};
-use crate::start::restore::{Plan, cluster_id};
+use crate::start::restore::Plan;
 use crate::start::round::{Answer, Question};
 use crate::storage::{Ancestry, Fence, FenceReason, Newer, Reporter, RestorePoint};
 use crate::testpoints::mutate;
@@ -64,7 +64,7 @@ impl Rules<'_> {
             return Continue(own.restored_from);
         }
         let begun = own.restored_from.filter(|fingerprint| {
-            own.accepted_by() == Some(cluster_id(identity.plain_cluster_id, *fingerprint))
+            own.accepted_by() == Some(restored_cluster_id(identity.plain_cluster_id, *fingerprint))
         });
         if begun.is_some() && !config.restore_bump_is_auto {
             return Continue(begun);
@@ -177,7 +177,7 @@ impl Rules<'_> {
                 }
                 self.warnings.push(format!(
                     "RAFT_RESTORE has no effect: {} already has a member's data. To restore, move \
-                     that directory away on all members",
+                     the contents of that directory away on all members",
                     self.config.data_dir.display()
                 ));
                 Continue(())

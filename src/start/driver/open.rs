@@ -4,7 +4,7 @@ use tracing::info;
 
 use crate::net::address::HostPort;
 use crate::node::replay::{Replayed, replay};
-use crate::node::survey::Settings;
+use crate::node::survey::{NamedBackup, Settings};
 use crate::raft::{DirectoryId, EntryId, Index, Term};
 use crate::start::decision::{self, OpenAct};
 use crate::start::directory::Log;
@@ -107,6 +107,9 @@ impl<P: Platform> Start<'_, P> {
         let config = self.runner.config;
         let platform = &mut self.runner.platform;
         let identity = &self.identity;
+        let bump = config.restore_bump_revision;
+        let backup =
+            config.restore.as_ref().map(|_| NamedBackup { hash: platform.backup_hash(), bump });
         restore::remove_staged(platform.files(), config);
         if let Some(known) = KnownMembers::of(identity, &bootstrap, &members) {
             known.write(platform.files(), config);
@@ -124,7 +127,7 @@ impl<P: Platform> Start<'_, P> {
             cluster_id: bootstrap.cluster_id,
             is_initial_member: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
             is_launched: identity.is_launched,
-            names_backup: config.restore.is_some(),
+            backup,
             imported: imported
                 .map(|last| EntryId { term: Term(last.term), index: Index(last.index) }),
             directory: directories.own(),

@@ -38,6 +38,8 @@ pub trait Platform {
     async fn stage_backup(&mut self) -> Result<(), StartError>;
     /// Reads the backup file: the one in `RAFT_RESTORE`, or the one made from the archive.
     fn read_backup(&self) -> Result<Backup, StartError>;
+    /// The [hash](Backup::hash) of that file, if it can be read.
+    fn backup_hash(&self) -> Option<u64>;
     /// Runs slow `work` on another thread, so that a signal can still end the process at once.
     async fn run_blocking<T: Send + 'static>(
         &self,

@@ -109,6 +109,10 @@ impl Platform for RealPlatform<'_> {
         restore::read(self.config)
     }
 
+    fn backup_hash(&self) -> Option<u64> {
+        restore::hash(self.config)
+    }
+
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, StartError> + Send + 'static,

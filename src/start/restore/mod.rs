@@ -18,6 +18,7 @@ use crate::backup::{self, Backup, Footprint, OnDisk};
 use crate::config::NodeConfig;
 use crate::kv::{SnapshotError, is_ahead_of_clock, raised_revision};
 use crate::node::replay::Replayed;
+use crate::node::survey::{backup_fingerprint, restored_cluster_id};
 use crate::storage::{self, Ancestry, Disk, RestorePoint};
 use crate::testpoints::mutate;
 
@@ -28,18 +29,6 @@ pub(super) use archive::{remove_staged, stage};
 
 /// How far a peer's clock may be ahead in a restore with the bump `auto`.
 const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
-
-/// The multiplier for hash mixing. It is odd, so different inputs give different products.
-const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// The id of a cluster restored from the backup with this `fingerprint`. `plain` is the id that the
-/// cluster would have without a backup.
-pub(super) fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
-    // Mix the inputs so that the result depends on all bits of both.
-    let mixed = plain ^ fingerprint.rotate_left(32);
-    let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
-    (mixed ^ (mixed >> 29)).max(1)
-}
 
 /// The plan for a restore: which backup to use, and the revision at which the restored store
 /// begins.
@@ -85,7 +74,7 @@ impl Plan {
     /// A hash that identifies the restored state. Without a revision bump, it equals the hash of
     /// the backup file.
     pub(super) fn fingerprint(self) -> u64 {
-        self.point.hash ^ self.point.revision.abs_diff(self.saved_revision).wrapping_mul(MIXER)
+        backup_fingerprint(self.point.hash, self.point.revision.abs_diff(self.saved_revision))
     }
 
     /// Removes what an earlier attempt has left in the directory, and records this plan. `plain` is
@@ -99,7 +88,7 @@ impl Plan {
         storage::clear(disk)?;
         let restore = config.restore_bump_is_auto.then_some(self.point);
         Ancestry { restore, forces: Vec::new() }
-            .write(disk, cluster_id(plain, self.fingerprint()))?;
+            .write(disk, restored_cluster_id(plain, self.fingerprint()))?;
         storage::restore_from(disk, self.fingerprint())
     }
 }
@@ -170,6 +159,13 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
     Ok(open().map_err(|source| RestoreError::File { path: path.to_owned(), source })?)
 }
 
+/// The [hash](Backup::hash) of the backup in `RAFT_RESTORE`, if that is a readable file or a staged
+/// archive.
+pub(super) fn hash(config: &NodeConfig) -> Option<u64> {
+    let path = Some(archive::file(config)).filter(|path| path.is_file())?;
+    backup::hash(&OnDisk::open(&path).ok()?).ok()
+}
+
 /// Fails if the backup does not fit into memory. Other errors are left to the actual read. The
 /// quota is not checked: the backup of a full store exceeds it, and must still be restorable.
 fn check_capacity(path: &Path, config: &NodeConfig) -> Result<(), StartError> {
@@ -216,17 +212,5 @@ impl From<SnapshotError> for WriteError {
 impl From<storage::Error> for WriteError {
     fn from(error: storage::Error) -> Self {
         Self::Storage(error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Restored directories store the cluster id, so the expected values must never change.
-    #[test]
-    fn id_of_a_restored_cluster_does_not_change_between_releases() {
-        assert_eq!(cluster_id(7, 5), 0xb8e3_5fde_398e_06f5);
-        assert_eq!(cluster_id(0, 0), 1, "zero stands for no cluster");
     }
 }

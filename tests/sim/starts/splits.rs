@@ -121,7 +121,8 @@ impl World {
         let revision = process.machine.store().revision();
         let by = process.settings.id;
         let founded_ms = process.settings.lineage.founded_ms;
-        let is_restored = process.settings.names_backup && process.role.plain != Some(cluster_id);
+        let is_restored =
+            process.settings.backup.is_some() && process.role.plain != Some(cluster_id);
         let left = storage::new_cluster(&host.volume.disk())
             .expect(SOUND)
             .and_then(|mut new| new.left.pop());
@@ -129,7 +130,7 @@ impl World {
             || (is_restored && host.env.bump == Bump::Auto && process.role.imported.is_none());
         let has_formed_empty =
             process.engine.view(LATEST).has_history() && process.commands.is_empty();
-        if process.settings.names_backup && !is_restored && has_formed_empty {
+        if process.settings.backup.is_some() && !is_restored && has_formed_empty {
             self.ledger
                 .violate(format!("7: host {at} opens an empty cluster despite RAFT_RESTORE"));
         }

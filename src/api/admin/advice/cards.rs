@@ -38,6 +38,7 @@ pub(super) const ALL: &[Card] = &[
     LEFT_BEHIND,
     ROLLED_BACK,
     RESTORE_IGNORED,
+    RESTORE_UNVERIFIED,
     HALTED,
     DISK_FULL,
     DISK_HUNG,
@@ -213,9 +214,9 @@ pub(super) const SECOND_CLUSTER: Card = Card {
     effect: "A client that reaches both clusters sees two different stores, and each store lacks \
              the other's writes.",
     remedy: "If a restore or RAFT_FORCE_NEW_CLUSTER split the cluster, choose the cluster to keep. \
-             Stop the members of the other cluster, move their data directories away, and let them \
-             join. If the clusters are unrelated, correct the peer address, or remove the member \
-             that had that address.",
+             Stop the members of the other cluster, move the contents of their data directories \
+             away, and let them join. If the clusters are unrelated, correct the peer address, or \
+             remove the member that had that address.",
     command: None,
     manual: "docs/recovery.md#two-clusters",
 };
@@ -225,9 +226,8 @@ pub(super) const LEFT_BEHIND: Card = Card {
     severity: Severity::Warning,
     title: "A member has not rejoined since RAFT_FORCE_NEW_CLUSTER",
     effect: "That member does not serve, and does not count for the quorum.",
-    remedy: "Move its data directory away, and start it with an empty one. Keep the old directory, \
-             which may hold writes that this cluster lacks. If its machine is lost, remove the \
-             member.",
+    remedy: "Move the contents of its data directory away, and start it. Keep those files, which \
+             may hold writes that this cluster lacks. If its machine is lost, remove the member.",
     command: None,
     manual: "docs/recovery.md#loss-of-a-majority",
 };
@@ -250,11 +250,21 @@ pub(super) const RESTORE_IGNORED: Card = Card {
     severity: Severity::Critical,
     title: "The backup in RAFT_RESTORE was not restored",
     effect: "Clients see this cluster's own data, and not the backup's.",
-    remedy: "To finish the restore, stop all members, move their data directories away, and start \
-             them with RAFT_RESTORE. To keep the present data, restart the member without the \
-             variable.",
+    remedy: "To finish the restore, stop all members, move the contents of their data directories \
+             away, and start them with RAFT_RESTORE. To keep the present data, restart the member \
+             without the variable.",
     command: None,
     manual: "docs/backup.md#restore",
+};
+
+pub(super) const RESTORE_UNVERIFIED: Card = Card {
+    kind: "restore-unverified",
+    severity: Severity::Warning,
+    title: "It is not known whether the backup in RAFT_RESTORE was restored",
+    effect: "The member started on its own data. If a restore was intended, clients see old data.",
+    remedy: "If the restore is long done, restart the member without RAFT_RESTORE. To restore now, \
+             stop all members, move the contents of their data directories away, and start them.",
+    ..RESTORE_IGNORED
 };
 
 pub(super) const HALTED: Card = Card {

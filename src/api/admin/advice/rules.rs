@@ -238,6 +238,10 @@ impl Advisor<'_> {
                 "has RAFT_RESTORE set, but its cluster was created without the backup",
             );
         }
+        if conditions.is_restore_unverified {
+            let predicate = "has RAFT_RESTORE set to an archive, or to a file that it cannot read";
+            self.find(&cards::RESTORE_UNVERIFIED, id, predicate);
+        }
     }
 
     fn progress(&mut self, view: &MemberView, report: &MemberReport) {

@@ -360,7 +360,7 @@ fn stored_cluster_id_overrides_the_settings_only_when_the_node_id_is_auto() {
 fn backup_is_restored_only_into_an_empty_data_directory() {
     let plain = config(INITIAL_MEMBER);
     let named = config(&format!("{INITIAL_MEMBER} RESTORE=/file"));
-    let cluster_id = crate::start::restore::cluster_id(plain.cluster_id_of(&plain.peers), 5);
+    let cluster_id = restored_cluster_id(plain.cluster_id_of(&plain.peers), 5);
     let owner = Some(storage::Identity { cluster_id, node_id: id(1) });
     let restored = Directory { owner, restored_from: Some(5), ..formed(&plain) };
     let staged = Directory { has_staged_backup: true, ..Directory::default() };

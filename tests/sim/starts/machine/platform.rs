@@ -108,6 +108,10 @@ impl Platform for SimPlatform {
         Ok(Backup::read(&self.backup[..]).expect("a sound backup"))
     }
 
+    fn backup_hash(&self) -> Option<u64> {
+        self.read_backup().ok().map(|backup| backup.hash())
+    }
+
     fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, StartError> + Send + 'static,

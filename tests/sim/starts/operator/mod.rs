@@ -17,7 +17,7 @@ use std::panic::catch_unwind;
 
 use harness::sweep;
 use libtest_mimic::Failed;
-use raft_node::node::survey::{Formation, Stall};
+use raft_node::node::survey::{Formation, RestoreOutcome, Stall};
 use raft_node::start::cause::Cause;
 use raft_node::start::remedy::Action;
 use raft_node::testpoints::{self, Mutant};
@@ -247,9 +247,12 @@ impl Operator {
     fn notice(&self, at: usize) -> Option<Cause> {
         let host = &self.world.hosts[at];
         let Some(process) = &host.process else { return host.notice.clone() };
-        let stall = process.survey.stall(&process.local(LATEST, self.world.now));
+        let local = process.local(LATEST, self.world.now);
+        let stall = process.survey.stall(&local);
         let rival = || process.survey.rivals().pop().map(Cause::Rival);
-        let ignored = process.survey.is_restore_ignored().then_some(Cause::RestoreIgnored);
+        let is_ignored =
+            process.survey.restore_outcome(&local.log) == Some(RestoreOutcome::Ignored);
+        let ignored = is_ignored.then_some(Cause::RestoreIgnored);
         match stall {
             Some(stall @ Stall::NoLeader { .. }) => rival().or(Some(Cause::Stalled(stall))),
             stall => stall.map(Cause::Stalled).or_else(rival).or(ignored),
