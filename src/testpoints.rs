@@ -405,6 +405,7 @@ instruments! {
         DamagedLogCleared = "a restore clears a log whose beginning is damaged",
         FastClockFollowed = "the bump `auto` follows a clock that is hours ahead",
         SecondRestoreUnreported = "an ignored `RAFT_RESTORE` is not reported after an earlier restore",
+        HangingCallsUnheard = "a sole initial member forms a cluster while its peers' calls hang",
     }
 }
 

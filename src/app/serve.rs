@@ -134,7 +134,6 @@ impl Consensus {
                     handle: handle.clone(),
                     directories: Arc::clone(&directories),
                     client: client.clone(),
-                    transport: transport_config.clone(),
                 };
                 let (surveys, links) = survey::start(survey, member);
                 let inbox = DriverInbox::new(

@@ -158,7 +158,8 @@ pub(super) fn lacks_address(config: &NodeConfig) -> bool {
     is_launched(config) && config.peers.len() <= 1 && is_placeholder(&config.peer_advertise)
 }
 
-fn is_placeholder(address: &HostPort) -> bool {
+/// Whether `address` means "this machine" on every machine.
+pub(super) fn is_placeholder(address: &HostPort) -> bool {
     ["localhost", "127.0.0.1", "[::1]", "0.0.0.0", "[::]"].contains(&address.host())
 }
 

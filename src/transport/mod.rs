@@ -156,6 +156,12 @@ const PENDING_RESETS_MAX: usize = 4096;
 /// result is capped at `CALL_TIMEOUT_MAX`.
 const CALL_ELECTION_TIMEOUTS: u32 = 2;
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The least timeout of a call that suits the longest `election_timeout`.
+fn scaled_timeout(election_timeout: Duration) -> Duration {
+    (election_timeout * CALL_ELECTION_TIMEOUTS).min(CALL_TIMEOUT_MAX)
+}
 
 /// An event that the transport delivers to the [`Inbox`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -355,7 +361,7 @@ impl Config {
             frame_bytes_max: FRAME_BYTES_MAX,
             redial_min: Duration::from_millis(10),
             redial_max: Duration::from_millis(500),
-            dial_timeout: Duration::from_secs(1),
+            dial_timeout: DIAL_TIMEOUT,
             keepalive_interval: Duration::from_secs(1),
             keepalive_timeout: Duration::from_secs(2),
             ping_interval: Duration::from_secs(1),
@@ -375,7 +381,7 @@ impl Config {
     /// timeout. A long `election_timeout` implies slow round trips, and each of these operations
     /// takes several round trips.
     pub fn scale_timeouts(&mut self, election_timeout: Duration) {
-        let scaled = (election_timeout * CALL_ELECTION_TIMEOUTS).min(CALL_TIMEOUT_MAX);
+        let scaled = scaled_timeout(election_timeout);
         self.dial_timeout = self.dial_timeout.max(scaled);
         self.vote_timeout = self.vote_timeout.max(scaled);
         self.keepalive_timeout = self.keepalive_timeout.max(scaled);

@@ -11,12 +11,26 @@ use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 
 use super::secret::PeerSecret;
+use super::{DIAL_TIMEOUT, scaled_timeout};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallTimeouts {
     /// The timeout that applies separately to the DNS lookup and to the connection.
     pub(crate) dial: Duration,
     pub(crate) response: Duration,
+}
+
+impl CallTimeouts {
+    /// The timeouts of a survey, given the longest `election_timeout`.
+    pub(crate) fn of_survey(election_timeout: Duration) -> Self {
+        let timeout = DIAL_TIMEOUT.max(scaled_timeout(election_timeout));
+        Self { dial: timeout, response: timeout }
+    }
+
+    /// The longest time that a call on a [`Callee::Channel`] takes.
+    pub(crate) fn total(self) -> Duration {
+        self.dial + self.response
+    }
 }
 
 /// A client for peer ports. It holds the credentials that they require: this member's certificate,
@@ -53,8 +67,7 @@ impl PeerClient {
             }
             Callee::Channel(channel) => {
                 let response = call(channel, self.metadata());
-                let answer =
-                    tokio::time::timeout(timeouts.dial + timeouts.response, response).await;
+                let answer = tokio::time::timeout(timeouts.total(), response).await;
                 answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
             }
         }

@@ -32,7 +32,7 @@ use crate::raft::{EntryId, Index, NodeId};
 use crate::start::cause::Cause;
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::log_detail::detail;
-use crate::transport::{self, CallTimeouts, Callee, PeerClient};
+use crate::transport::{CallTimeouts, Callee, PeerClient};
 
 /// The capacity of each of the survey task's two queues: calls from peers, and state changes of
 /// peer connections.
@@ -91,8 +91,6 @@ pub(crate) struct Member {
     pub(crate) handle: Handle<NoStore>,
     pub(crate) directories: SharedDirectories,
     pub(crate) client: PeerClient,
-    /// The transport's settings, which supply the timeout of an exchange of survey reports.
-    pub(crate) transport: transport::Config,
 }
 
 impl Member {
@@ -233,10 +231,10 @@ impl Task {
     fn begin_exchange(&mut self, address: String, local_report: Report) {
         let Ok(host) = address.parse() else { return self.survey.on_silence(&address) };
         let client = self.member.client.clone();
-        let timeout = self.member.transport.dial_timeout;
+        let election_timeout = Duration::from_millis(self.config.election_timeout_max_ms);
+        let timeouts = CallTimeouts::of_survey(election_timeout);
         let channel = self.channels.entry(address.clone());
-        let channel = channel.or_insert_with(|| client.channel(&host, timeout)).clone();
-        let timeouts = CallTimeouts { dial: timeout, response: timeout };
+        let channel = channel.or_insert_with(|| client.channel(&host, timeouts.dial)).clone();
         let exchange = move |channel, metadata| survey::exchange(channel, metadata, local_report);
         self.exchanges.push(Box::pin(async move {
             let answer = client.call_peer(Callee::Channel(channel), timeouts, exchange).await;

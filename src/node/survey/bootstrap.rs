@@ -40,7 +40,12 @@ impl Survey {
         let is_allowed =
             self.settings.formation.allows(true, self.settings.initial.is_subset(&self.empty));
         mutate!(FormationIgnored => let is_allowed = true);
-        let has_listened = now_ms >= LISTEN_MS || self.settings.forms_at_once;
+        // A sole initial member relies on incoming surveys alone. If its machine was down, each
+        // peer's call from that time has to fail before the peer calls again.
+        let is_alone = self.settings.initial.len() == 1;
+        mutate!(HangingCallsUnheard => let is_alone = false);
+        let listen_ms = LISTEN_MS + if is_alone { self.settings.hanging_call_ms } else { 0 };
+        let has_listened = now_ms >= listen_ms || self.settings.forms_at_once;
         mutate!(CallersUnheard => let has_listened = true);
         is_allowed && has_listened
     }

@@ -49,6 +49,7 @@ fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,
+        hanging_call_ms: 2000,
         forms_at_once: false,
     };
     (
@@ -353,5 +354,16 @@ fn restore_counts_as_ignored_unless_the_cluster_began_with_the_named_file() {
             survey.settings.backup = Some(NamedBackup { hash, bump });
             assert_eq!(survey.restore_outcome(&local.log), Some(expected), "{case}");
         }
+    }
+}
+
+#[test]
+fn only_a_sole_initial_member_outwaits_the_hanging_calls_of_peers() {
+    for (initial, now_ms, may_form) in
+        [(1, 2749, false), (1, 2750, true), (3, 749, false), (3, 750, true)]
+    {
+        let (mut survey, _) = empty_member();
+        survey.settings.initial = (1..=initial).map(id).collect();
+        assert_eq!(survey.may_form(now_ms), may_form, "{initial} members after {now_ms} ms");
     }
 }

@@ -67,6 +67,8 @@ pub struct Settings {
     pub configured: BTreeSet<String>,
     /// When this member may form a new cluster.
     pub formation: Formation,
+    /// How long a peer's survey of this member's address can hang while the machine is down.
+    pub hanging_call_ms: u64,
     /// Whether to skip the startup waits for other members, so that the first initial member
     /// campaigns at once. Safe only if no other cluster can know this address, as in a test.
     pub forms_at_once: bool,

@@ -1,7 +1,10 @@
 //! The third phase: replays the log, and applies any restore or forced new cluster.
 
+use std::time::Duration;
+
 use tracing::info;
 
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::replay::{Replayed, replay};
 use crate::node::survey::{NamedBackup, Settings};
@@ -9,12 +12,13 @@ use crate::raft::{DirectoryId, EntryId, Index, Term};
 use crate::start::decision::{self, OpenAct};
 use crate::start::directory::Log;
 use crate::start::error::StartError;
-use crate::start::identity::Bootstrap;
+use crate::start::identity::{Bootstrap, Identity, is_placeholder};
 use crate::start::known_members::KnownMembers;
 use crate::start::platform::{DiskOf, Platform};
 use crate::start::{force, restore};
 use crate::storage::{self, Disk, Options, PeerDirectories};
 use crate::telemetry::log_detail::detail;
+use crate::transport::CallTimeouts;
 
 use super::Start;
 use super::runner::PhaseFailure;
@@ -136,10 +140,21 @@ impl<P: Platform> Start<'_, P> {
             initial: bootstrap.first.voters.clone(),
             configured: identity.others.iter().map(HostPort::to_string).collect(),
             formation: bootstrap.formation,
+            hanging_call_ms: hanging_call(config, identity).as_millis() as u64,
             forms_at_once: false,
         };
         Ok(Opened { replayed, directories, bootstrap, survey })
     }
+}
+
+/// How long a peer's survey can hang at this member's address, if the peers have this member's
+/// timeouts. A call to `localhost` never hangs, because the kernel refuses it at once.
+fn hanging_call(config: &NodeConfig, identity: &Identity) -> Duration {
+    if is_placeholder(&identity.address) {
+        return Duration::ZERO;
+    }
+    let election_timeout = Duration::from_millis(config.election_timeout_max_ms);
+    CallTimeouts::of_survey(election_timeout).total()
 }
 
 fn log_replica_progress<D: Disk>(disk: &D, replayed: &Replayed<D>, owner: storage::Identity) {
