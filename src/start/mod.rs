@@ -37,7 +37,7 @@ mod restore;
 pub mod round;
 pub(crate) mod security;
 
-pub(crate) use decision::refusal;
+pub(crate) use decision::{could_form_alone, refusal};
 pub use driver::{Opened, PhaseFailure, Start};
 pub use error::{NewClusterError, RestoreError, StartError};
 pub use identity::{Bootstrap, Identity};

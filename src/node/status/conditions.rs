@@ -65,6 +65,8 @@ pub struct Conditions {
     pub(crate) is_restore_ignored: bool,
     /// The member runs with `RAFT_RESTORE`, and cannot compare that backup with its cluster's.
     pub(crate) is_restore_unverified: bool,
+    /// The member's settings would form a cluster of one on an empty directory.
+    pub(crate) could_form_alone: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
     /// How far this replica lags behind its cluster. `None` for other kinds of member.

@@ -89,6 +89,16 @@ pub(super) fn open(
     })
 }
 
+/// Whether these settings would form a cluster of one on an empty directory. A pod would not,
+/// because it first asks all other pods.
+pub(crate) fn could_form_alone(config: &NodeConfig) -> bool {
+    let is_sole_initial_member = matches!(&config.peers[..], [only] if only.id == config.node_id);
+    is_sole_initial_member
+        && config.bootstrap != BootstrapPolicy::Never
+        && config.pod.is_none()
+        && config.force_new_cluster.and_then(ForceNewCluster::member).is_none()
+}
+
 /// Predicts from the directories alone, without asking any peer, why a start would be refused.
 pub(crate) fn refusal(config: &NodeConfig, held: Description) -> Option<Cause> {
     let facts = StartFacts { held, ..StartFacts::default() };

@@ -39,6 +39,7 @@ pub(super) const ALL: &[Card] = &[
     ROLLED_BACK,
     RESTORE_IGNORED,
     RESTORE_UNVERIFIED,
+    FORMS_ALONE,
     HALTED,
     DISK_FULL,
     DISK_HUNG,
@@ -265,6 +266,19 @@ pub(super) const RESTORE_UNVERIFIED: Card = Card {
     remedy: "If the restore is long done, restart the member without RAFT_RESTORE. To restore now, \
              stop all members, move the contents of their data directories away, and start them.",
     ..RESTORE_IGNORED
+};
+
+pub(super) const FORMS_ALONE: Card = Card {
+    kind: "forms-alone",
+    severity: Severity::Warning,
+    title: "A member's settings could form a second cluster",
+    effect: "No change in service. If that member loses its disk while the others cannot reach it, \
+             it takes writes alone, and those writes are lost.",
+    remedy: "Restart that member with RAFT_BOOTSTRAP=never, and with the other members' peer \
+             addresses in RAFT_JOIN. With etcd's flags, set --initial-cluster-state=existing, and \
+             list all members in --initial-cluster.",
+    command: None,
+    manual: "docs/membership.md#grow-shrink-replace",
 };
 
 pub(super) const HALTED: Card = Card {

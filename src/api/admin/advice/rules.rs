@@ -238,6 +238,9 @@ impl Advisor<'_> {
                 "has RAFT_RESTORE set, but its cluster was created without the backup",
             );
         }
+        if conditions.could_form_alone && self.facts.view.members.len() > 1 {
+            self.find(&cards::FORMS_ALONE, id, "is the only initial member in its own settings");
+        }
         if conditions.is_restore_unverified {
             let predicate = "has RAFT_RESTORE set to an archive, or to a file that it cannot read";
             self.find(&cards::RESTORE_UNVERIFIED, id, predicate);

@@ -1,6 +1,7 @@
 //! Tests that a member asks its peers before it forces a new cluster, restores a backup or replaces
 //! a member (ADR 56).
 
+use crate::kv::raised_revision;
 use crate::node::survey::{Lineage, Stall};
 use crate::start::restore::Plan;
 use crate::storage::{Ancestry, Force, Newer, RestorePoint};
@@ -87,6 +88,8 @@ fn backup_is_restored_once_enough_initial_members_propose_the_same_revision() {
     };
     let down = "that member is down, or still starting: see its log";
     let other_backup = "that member has a different backup file or revision bump";
+    let other_revision =
+        "that member proposes another revision: compare the clocks, and see its log";
     let has_data = "that member still has its data directory";
     // Member 3 is down in every row. `second` is the reason why member 2 has not agreed to the
     // restore, if any.
@@ -106,7 +109,7 @@ fn backup_is_restored_once_enough_initial_members_propose_the_same_revision() {
         ("BOOTSTRAP=all", restoring(1, 50, starting()), waits_because(None)),
         ("", restoring(2, 50, starting()), waits_because(Some(other_backup))),
         ("", restoring(1, 60, starting()), proposes(60)),
-        ("", restoring(1, 40, starting()), waits_because(Some(other_backup))),
+        ("", restoring(1, 40, starting()), waits_because(Some(other_revision))),
         ("", restoring(1, 40, Report { cluster_id: 9, ..starting() }), proposes(40)),
         ("", restoring(1, 40, Report { started: [].into(), ..member() }), proposes(40)),
         ("", restoring(1, 40, member()), rejoins.clone()),
@@ -117,6 +120,35 @@ fn backup_is_restored_once_enough_initial_members_propose_the_same_revision() {
         let mut case = case(Directory::default());
         case.search.plan = Some(plan);
         check(&config(&format!("{INITIAL_MEMBER} {AUTO} {more}")), case, &[peer], &expected);
+    }
+}
+
+#[test]
+fn restore_waits_while_a_peer_proposes_a_revision_over_a_minute_ahead_of_the_clock() {
+    let now = Duration::from_hours(500_000);
+    let plan_at = |time| Plan {
+        saved_revision: 5,
+        point: RestorePoint { hash: 1, revision: raised_revision(5, time) },
+    };
+    let adopts = |time| cluster_act(ClusterAct::Propose(plan_at(time)));
+    let refuses = || waits(Cause::ClockAhead { id: id(2), address: "b:1".into() });
+    let has_restored = Report { cluster_id: 9, ..starting() };
+    for (peer, lead_s, is_adopted) in [
+        // The peer has started an hour after this member.
+        (starting(), 0, true),
+        (starting(), 60, true),
+        (starting(), 61, false),
+        (starting(), 365 * 86_400, false),
+        // The peer can no longer change its revision.
+        (has_restored, 3600, true),
+    ] {
+        let peer_time = now + Duration::from_secs(lead_s);
+        let mut case = case(Directory::default());
+        case.facts.unix_time = now;
+        case.search.plan = Some(plan_at(now.saturating_sub(Duration::from_hours(1))));
+        let answer = restoring(1, plan_at(peer_time).point.revision, peer);
+        let expected = if is_adopted { adopts(peer_time) } else { refuses() };
+        check(&config(&format!("{INITIAL_MEMBER} {AUTO}")), case, &[answer], &expected);
     }
 }
 
@@ -202,5 +234,24 @@ fn joining_node_replaces_a_member_only_if_that_member_is_unreachable() {
         let reports = [("a:1", answer(join_target.clone())), ("b:1", replaced)].into();
         let case = Case { reports, ..case(Directory::default()) };
         check(&config(&format!("{JOINER} REPLACES=2")), case, &[cluster(None, &[])], &expected);
+    }
+}
+
+#[test]
+fn only_a_sole_initial_member_that_may_bootstrap_could_form_a_cluster_alone() {
+    let launched_alone = format!(
+        "NODE_ID=auto NODE_NAME=a ETCD_DATA_DIR=/e DATA_DIR=/e/r PEERS={}=a:1",
+        member_id("a")
+    );
+    for (variables, expected) in [
+        ("", true),
+        ("NODE_ID=1 PEERS=1=a:1 JOIN=b:1", true),
+        (&launched_alone, true),
+        ("NODE_ID=1 PEERS=1=a:1 JOIN=b:1 BOOTSTRAP=never", false),
+        (INITIAL_MEMBER, false),
+        (JOINER, false),
+        (POD, false),
+    ] {
+        assert_eq!(could_form_alone(&config(variables)), expected, "{variables}");
     }
 }
