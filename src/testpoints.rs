@@ -404,8 +404,9 @@ instruments! {
         // Bugs that show when settings are copied or left set.
         DamagedLogCleared = "a restore clears a log whose beginning is damaged",
         FastClockFollowed = "the bump `auto` follows a clock that is hours ahead",
-        SecondRestoreUnreported = "an ignored `RAFT_RESTORE` is not reported after an earlier restore",
+        SecondRestoreUnreported = "an ignored second restore is not reported",
         HangingCallsUnheard = "a sole initial member forms a cluster while its peers' calls hang",
+        ClaimedAddressTrusted = "an applicant is rebuilt although it runs at another address",
     }
 }
 

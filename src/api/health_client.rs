@@ -10,7 +10,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::net::address::HostPort;
 use crate::net::dial::{DialError, Dialer};
 
-use super::peer::empty_pod;
+use super::peer::vacant;
 
 /// Timeout of a health check: ample for a healthy node, and below the usual probe timeouts.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ pub async fn answers(dialer: &Dialer, addr: &HostPort) -> bool {
     dialer.look_up(addr).await;
     match health(dialer, addr, "").await {
         Ok(_) => true,
-        Err(HealthCheckError::Refused { status, .. }) => empty_pod::address_in(&status).is_none(),
+        Err(HealthCheckError::Refused { status, .. }) => vacant::label_in(&status).is_none(),
         Err(HealthCheckError::Unreachable { .. }) => false,
     }
 }

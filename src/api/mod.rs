@@ -18,6 +18,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
@@ -34,6 +35,7 @@ use crate::proto::raft::membership_server::MembershipServer;
 use crate::proto::raft::replicas_server::ReplicasServer;
 use crate::telemetry::metrics::{RpcName, Rpcs};
 
+use peer::call_back::CallBack;
 use pipeline::methods;
 
 pub use crate::net::listener::ClientConnection;
@@ -134,7 +136,7 @@ const PEER_SERVICES: &[&str] = &[
     LeadershipServer::<peer::leadership::LeadershipService>::NAME,
     DiagnosticsServer::<peer::diagnostics::DiagnosticsService>::NAME,
     MembershipServer::<peer::membership::MembershipService>::NAME,
-    ReplicasServer::<peer::membership::ReplicasService>::NAME,
+    ReplicasServer::<peer::membership::MembershipService>::NAME,
     NodeRegistrationServer::<peer::registration::Registration>::NAME,
     HEALTH,
     REFLECTION,
@@ -195,24 +197,26 @@ pub fn peer_routes(
     request_vote: RequestVote,
     services: Routes,
 ) -> Routes {
-    peer_routes_of(membership, dialer, request_vote, services)
+    let call_back = CallBack::new(dialer, MetadataMap::new(), [].into());
+    peer_routes_of(membership, call_back, request_vote, services)
 }
 
 /// Like [`peer_routes`], but also accepts the consensus thread's handle, which has no store.
 pub(crate) fn peer_routes_of<S>(
     membership: Membership<S>,
-    dialer: Dialer,
+    call_back: CallBack,
     request_vote: RequestVote,
     services: Routes,
 ) -> Routes {
     let membership = membership.without_store();
-    let handle = membership.handle().clone();
+    let (handle, dialer) = (membership.handle().clone(), call_back.dialer.clone());
+    let joins = Arc::new(peer::membership::MembershipService::new(membership.clone(), call_back));
     let services = services
         .add_service(peer::leader::LeaderService::server(handle.clone()))
-        .add_service(peer::leadership::LeadershipService::server(handle.clone(), dialer.clone()))
+        .add_service(peer::leadership::LeadershipService::server(handle.clone(), dialer))
         .add_service(peer::diagnostics::DiagnosticsService::server(handle.clone()))
-        .add_service(peer::membership::MembershipService::server(membership.clone(), dialer))
-        .add_service(peer::membership::ReplicasService::server(membership.clone()))
+        .add_service(MembershipServer::from_arc(Arc::clone(&joins)))
+        .add_service(ReplicasServer::from_arc(joins))
         .add_service(peer::registration::Registration::server(membership, request_vote))
         .add_service(health::HealthService::server(handle, PEER_SERVICES, None));
     let services = with_reflection(services, proto::PEER_DESCRIPTORS, PEER_SERVICES);

@@ -44,7 +44,7 @@ use crate::transport::PeerCalls;
 
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::host::Host;
-use super::peer_calls::{CallsByTransport, drain_of};
+use super::peer_calls::{CallsByTransport, call_back, drain_of};
 use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
@@ -115,11 +115,11 @@ impl Consensus {
         let transport_config =
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
         let remedies = Remedies::new(config, identity);
-        let host = network.host.clone();
         let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
         let token_hash = Token::of(config, identity).map(|token| token.0);
+        let call_back = call_back(config, &client);
         let has_archive = config.archiving.is_some();
         let lateness = lateness(config, &driver.metrics);
         let (end, ended) = oneshot::channel();
@@ -143,7 +143,7 @@ impl Consensus {
                     links,
                     remedies,
                     round_trips,
-                    host,
+                    network.host,
                 );
                 let (transport, raft) = transport::start(
                     transport_config,
@@ -159,7 +159,7 @@ impl Consensus {
                 let votes = inbox.clone().vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
                 let routes = routes.add_service(tunnels);
-                let routes = api::peer_routes_of(membership, client.dialer, votes, routes);
+                let routes = api::peer_routes_of(membership, call_back, votes, routes);
                 let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,

@@ -250,8 +250,8 @@ impl<S> Membership<S> {
         }
     }
 
-    /// Records that member `id` is waiting for a rebuild. Its peer port is closed meanwhile, so its
-    /// rejoin requests are the only sign that it is running.
+    /// Records that member `id` is waiting for a rebuild. Its peer port refuses all calls
+    /// meanwhile, so its rejoin requests are the only sign that it is running.
     pub(crate) fn note_rejoin_request(&self, id: NodeId, address: &HostPort) {
         if self.list().iter().any(|member| member.id == id && member.peer_addr == *address) {
             self.handle.conditions().rejoining_peers.insert(id.get(), clock::unix_ms());

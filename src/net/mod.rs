@@ -1,6 +1,7 @@
 //! The network below the protocols: addresses, dialling, TLS, listeners, and their limits.
 
 pub mod address;
+pub(crate) mod address_token;
 pub(crate) mod backoff;
 pub(crate) mod budget;
 pub mod dial;

@@ -70,6 +70,8 @@ pub(crate) const ID_TO_USE_KEY: &str = "raft-id-to-use";
 /// The metadata key in a refusal to rebuild a member. It gives the reason: the member may hold the
 /// only copy of the data.
 pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
+/// The metadata key that marks the refusal of an applicant which does not answer at its address.
+pub(crate) const NOT_AT_ADDRESS_KEY: &str = "raft-not-at-address";
 
 /// The metadata key in a `TransferRequest` for the id of the next leader, if an operator chose one.
 pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";

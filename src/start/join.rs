@@ -55,6 +55,8 @@ pub enum Why {
     IdInUse,
     /// The node asks to be rebuilt, but the cluster lists its id at another address.
     OtherAddress(NodeId),
+    /// The cluster has called the address that the node claims, and has not reached the node there.
+    NotAtAddress,
     /// The member with this id already has the requested address.
     AddressInUse(NodeId),
     /// Any other permanent refusal. The text says what to do.

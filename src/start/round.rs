@@ -12,6 +12,7 @@ use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::raft::NodeId;
 use crate::testpoints::mutate;
+use crate::transport::AddressToken;
 
 use super::identity::Identity;
 use super::import::Responder;
@@ -39,6 +40,8 @@ pub enum Question {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
     EmptyPod,
+    /// The member asks to be accepted, in requests with this token.
+    Applicant(AddressToken),
     Offer(Box<Responder>),
     Inquiry(Box<Report>),
 }
@@ -48,7 +51,7 @@ impl Shown {
     /// `None` if there is no reply.
     pub fn answer(&self, caller: &Report) -> Option<Report> {
         match self {
-            Self::EmptyPod => None,
+            Self::EmptyPod | Self::Applicant(_) => None,
             Self::Offer(responder) => responder.answer(caller),
             Self::Inquiry(own) => Some(Report::clone(own)),
         }

@@ -7,8 +7,8 @@
 //! - *prompt detection of crashes*: [`Delivery::PeerLost`] comes within milliseconds after a
 //!   connection is reset
 //! - *validity*: only valid messages reach the core (`decode`)
-//! - *authentic senders*: a message with a member's id comes from that member (`address_token`, and
-//!   [`Inbox::verify_claim`]). The core decides which messages of non-members to accept.
+//! - *authentic senders*: a message with a member's id comes from that member ([`AddressToken`],
+//!   and [`Inbox::verify_claim`]). The core decides which messages of non-members to accept.
 //!
 //! # Lanes
 //!
@@ -61,7 +61,6 @@
 //! [`Inbox`]. It does not handle TLS either: [`Dialer`] does so for outgoing connections, and the
 //! listener of the peer port for incoming ones.
 
-mod address_token;
 mod calls;
 mod contact;
 mod counts;
@@ -112,7 +111,7 @@ use crate::raft::message::{Body, Message};
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, EntryId, Index, NodeId, SnapshotMeta, Term};
 
-pub use address_token::{AddressToken, TokenHash};
+pub use crate::net::address_token::{AddressToken, TokenHash};
 pub use calls::{LeaseReply, PeerCalls};
 pub use counts::{Counts, PeerCounts};
 use large_messages::PeerServer;

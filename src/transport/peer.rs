@@ -7,7 +7,6 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tonic::metadata::MetadataMap;
 
-use super::address_token::{AddressToken, TokenHash};
 use super::contact::Contact;
 use super::counts::{Counter, PeerCounts};
 use super::decode::Lane;
@@ -16,6 +15,7 @@ use super::encode::{self, Call, Frame};
 use super::pending_calls::PendingCalls;
 use super::queue::{Dropped, Slot};
 use super::route::{Dialled, Kind, Path, Stream};
+use super::{AddressToken, TokenHash};
 use crate::os::sync::MutexExt;
 use crate::proto::raft as wire;
 use crate::raft::message::Message;

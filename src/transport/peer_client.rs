@@ -79,7 +79,8 @@ impl PeerClient {
         self.dialer.connect_lazily(&self.dialer.endpoint(addr, dial))
     }
 
-    fn metadata(&self) -> MetadataMap {
+    /// The metadata that carries this member's credentials.
+    pub(crate) fn metadata(&self) -> MetadataMap {
         let mut metadata = MetadataMap::new();
         if let Some(secret) = &self.secret {
             secret.sign(&mut metadata);

@@ -10,16 +10,18 @@ use tonic::{Extensions, Request, Response, Status};
 use crate::api::etcd::error::to_status;
 use crate::handlers::{self, LostDirectory, NotRegistered};
 use crate::net::address::HostPort;
-use crate::net::dial::Dialer;
 use crate::net::tls::PeerConnection;
+use crate::node::survey::{Occupant, Report};
 use crate::node::{Handle, NoStore, RequestError};
 use crate::proto::raft as wire;
-use crate::proto::raft::membership_server::{Membership, MembershipServer};
-use crate::proto::raft::replicas_server::{Replicas, ReplicasServer};
+use crate::proto::raft::membership_server::Membership;
+use crate::proto::raft::replicas_server::Replicas;
 use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
 use crate::raft::{
     ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
 };
+
+use super::call_back::{CallBack, Claim};
 
 /// Maximum number of rejoin requests that may wait for DNS lookups at once.
 const LOOKUPS_MAX: usize = 64;
@@ -126,30 +128,52 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
     }
 }
 
-/// Implements `raft.v1.Membership`.
+/// Implements `raft.v1.Membership` and `raft.v1.Replicas`.
 pub(crate) struct MembershipService {
     membership: handlers::Membership<NoStore>,
-    dialer: Dialer,
+    call_back: CallBack,
     /// Limits how many rejoin requests may wait for DNS lookups at once.
     lookups: Semaphore,
 }
 
 impl MembershipService {
-    /// Creates the gRPC server. `dialer` must be the Raft transport's dialer.
-    pub(crate) fn server(
-        membership: handlers::Membership<NoStore>,
-        dialer: Dialer,
-    ) -> MembershipServer<Self> {
-        MembershipServer::new(Self::new(membership, dialer))
+    pub(crate) fn new(membership: handlers::Membership<NoStore>, call_back: CallBack) -> Self {
+        Self { membership, call_back, lookups: Semaphore::new(LOOKUPS_MAX) }
     }
 
-    fn new(membership: handlers::Membership<NoStore>, dialer: Dialer) -> Self {
-        Self { membership, dialer, lookups: Semaphore::new(LOOKUPS_MAX) }
+    fn is_listed(&self, Claim { id, address, .. }: &Claim<'_>) -> bool {
+        self.membership
+            .list()
+            .iter()
+            .any(|member| member.id == *id && member.peer_addr == **address)
     }
 
-    /// Checks that a request to rejoin as member `id` comes from that member's `address`. Callers
-    /// with a certificate or the peer secret are exempt. Without this check, any host could
-    /// permanently replace a member that is down, since ids and addresses are public.
+    async fn call_back(&self, claim: &Claim<'_>) -> Result<Occupant, Status> {
+        let handle = self.membership.handle();
+        let own = handle.status().node_id;
+        let inquiry = Report::inquiry(own, address_of(handle, own.get()).unwrap_or_default());
+        self.call_back.check(handle, inquiry, claim).await
+    }
+
+    /// Checks that an applicant for a rebuild is the process at the member's address.
+    async fn check_rebuild(&self, claim: &Claim<'_>) -> Result<(), Status> {
+        let Claim { id, address, directory, extensions, .. } = *claim;
+        // Ask for a quorum only if the local member list may be stale. Without a quorum, the other
+        // members still have to learn that this applicant waits.
+        if !self.is_listed(claim) {
+            self.membership.check_address(id, address).await.map_err(refusal_to_rejoin)?;
+        }
+        // The cluster has accepted this very directory before, so the request changes nothing.
+        let named = self.membership.handle().membership().directories.get(&id).copied();
+        let is_repeat = named.is_some() && named == directory;
+        let has_answered = !is_repeat && self.call_back(claim).await? == Occupant::Applicant;
+        self.membership.note_rejoin_request(id, address);
+        if has_answered { Ok(()) } else { self.check_caller(extensions, id, address).await }
+    }
+
+    /// Checks that a request to rejoin as member `id` comes from that member's `address`, for an
+    /// applicant that has not answered there. Callers with a certificate or the peer secret are
+    /// exempt. Without this check, any host could permanently replace a member that is down.
     ///
     /// Only the names of existing members are resolved, with one lookup per name at a time, because
     /// a DNS lookup occupies a thread even after its request is cancelled.
@@ -169,9 +193,10 @@ impl MembershipService {
                 "too many rejoin requests are waiting for DNS lookups",
             ));
         };
-        let found = self.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
-            Status::unavailable(format!("could not resolve the address {address}: {error}"))
-        })?;
+        let found =
+            self.call_back.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
+                Status::unavailable(format!("could not resolve the address {address}: {error}"))
+            })?;
         let caller = connection.address.map(|caller| caller.ip().to_canonical());
         if found.iter().any(|found| Some(found.to_canonical()) == caller) {
             return Ok(());
@@ -199,7 +224,19 @@ impl Membership for MembershipService {
             return Err(Status::invalid_argument(format!("node {id} cannot replace itself")));
         }
         let address = parse_address(&address)?;
+        let directory = Some(DirectoryId(directory_id)).filter(|_| directory_id != 0);
+        let claim = Claim {
+            id,
+            address: &address,
+            directory,
+            metadata: &metadata,
+            extensions: &extensions,
+        };
         let (directory, term) = if directory_id == 0 {
+            // A new member that replaces nobody takes nobody's place.
+            if self.is_listed(&claim) || replaces.is_some() {
+                self.call_back(&claim).await?;
+            }
             let asks_to_vote = true;
             check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
             self.membership.register(id, &address, replaces).await.map_err(refusal)?;
@@ -213,8 +250,7 @@ impl Membership for MembershipService {
             {
                 return Err(refusal_to_rejoin(NotRegistered::OtherCluster));
             }
-            self.membership.note_rejoin_request(id, &address);
-            self.check_caller(&extensions, id, &address).await?;
+            self.check_rebuild(&claim).await?;
             self.membership.check_address(id, &address).await.map_err(refusal_to_rejoin)?;
             let asks_to_vote = true;
             check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
@@ -231,17 +267,8 @@ impl Membership for MembershipService {
     }
 }
 
-/// The implementation of `raft.v1.Replicas`.
-pub(crate) struct ReplicasService(handlers::Membership<NoStore>);
-
-impl ReplicasService {
-    pub(crate) fn server(membership: handlers::Membership<NoStore>) -> ReplicasServer<Self> {
-        ReplicasServer::new(Self(membership))
-    }
-}
-
 #[tonic::async_trait]
-impl Replicas for ReplicasService {
+impl Replicas for MembershipService {
     async fn join(
         &self,
         request: Request<wire::JoinRequest>,
@@ -249,10 +276,16 @@ impl Replicas for ReplicasService {
         let (metadata, extensions, wire::JoinRequest { id, address, .. }) = request.into_parts();
         check_caller(&extensions, id, || Some(address.clone()))?;
         let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
+        let address = &parse_address(&address)?;
+        let claim =
+            Claim { id, address, directory: None, metadata: &metadata, extensions: &extensions };
+        if self.is_listed(&claim) {
+            self.call_back(&claim).await?;
+        }
         let asks_to_vote = false;
-        check_capacity(&self.0, &metadata, id, asks_to_vote).await?;
-        self.0.register_replica(id, &parse_address(&address)?).await.map_err(refusal)?;
-        Ok(Response::new(acceptance(&self.0)))
+        check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
+        self.membership.register_replica(id, address).await.map_err(refusal)?;
+        Ok(Response::new(acceptance(&self.membership)))
     }
 }
 
@@ -321,6 +354,7 @@ mod tests {
 
     use super::*;
     use crate::kv;
+    use crate::net::dial::Dialer;
     use crate::node::{Event, Handle, Member, TestEnds};
 
     const ADDRESS: &str = "node1:5001";
@@ -349,7 +383,8 @@ mod tests {
                 }
             }
         });
-        MembershipService::new(handlers::Membership::new(handle.without_store()), dialer)
+        let call_back = CallBack::new(dialer, MetadataMap::new(), [].into());
+        MembershipService::new(handlers::Membership::new(handle.without_store()), call_back)
     }
 
     /// Runs the caller check for an unauthenticated rejoin request from `ip`.

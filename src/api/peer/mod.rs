@@ -1,7 +1,7 @@
 //! The gRPC services of the peer port, except Raft itself, which `transport` serves.
 
+pub(crate) mod call_back;
 pub(crate) mod diagnostics;
-pub(crate) mod empty_pod;
 pub(crate) mod import;
 pub(crate) mod leader;
 pub(crate) mod leadership;
@@ -9,3 +9,4 @@ pub(crate) mod limits;
 pub(crate) mod membership;
 pub(crate) mod registration;
 pub(crate) mod survey;
+pub(crate) mod vacant;

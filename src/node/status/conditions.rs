@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::priority::Rank;
 use crate::node::space::Quota;
+use crate::node::survey::Applicants;
 use crate::telemetry::metrics::ArchiveReport;
 
 use crate::node::replica_lag::ReplicaLag;
@@ -69,6 +70,7 @@ pub struct Conditions {
     pub(crate) could_form_alone: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
+    pub(crate) refused_applicants: Applicants,
     /// How far this replica lags behind its cluster. `None` for other kinds of member.
     pub(crate) replica_lag: Option<ReplicaLag>,
     #[serde(rename = "standing")]
@@ -83,12 +85,13 @@ impl Conditions {
         self.lacks_data && !self.is_intact
     }
 
-    /// Forgets the members that have stopped asking to be rebuilt.
+    /// Forgets the applicants that have stopped asking.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         /// How long a peer's request to be rebuilt is remembered. The peer repeats its request
         /// sooner than this, even if the cluster has no quorum.
         const REJOIN_SILENCE_MS: u64 = 30_000;
         self.rejoining_peers.retain(|_, asked_ms| now_ms.abs_diff(*asked_ms) < REJOIN_SILENCE_MS);
+        self.refused_applicants.expire(now_ms);
     }
 
     /// Truncates an error's text for a report, because HTTP/2 limits the size of metadata.

@@ -5,11 +5,12 @@
 //! | 0.1.0 | the survey and the founding time | [`Unsurveyed`], `was_founded_with` |
 //! | before 0.2.0 | the member list, the leader, a joined member's family | the `may_` methods |
 //! | before 0.5.0 | the ancestry | [`forces`], `is_unrecorded_successor_of` |
+//! | before 0.6.0 | an open peer port while it asks to join | [`may_own_silent_address`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{Configuration, EntryId, NodeId, is_quorum};
+use crate::raft::{Configuration, DirectoryId, EntryId, NodeId, is_quorum};
 use crate::storage::{Ancestry, Force};
 use crate::testpoints::mutate;
 
@@ -29,9 +30,17 @@ pub(crate) fn forces(sender: NodeId, left: &[u64], first: EntryId) -> Vec<Force>
 }
 
 /// Whether a request of `sender` may show `force` to a release without an ancestry. Such a release
-/// takes the caller for the forced member, and stops unless it still reaches that member's original.
+/// takes the caller for the forced member, and stops unless it still reaches that member's
+/// original.
 pub(crate) fn is_shown_in_request(force: &Force, sender: NodeId) -> bool {
     force.by == sender
+}
+
+/// Whether an applicant with a closed peer port may be the owner of an address at which nobody
+/// answers. It may, unless it `was_refused` because another process answered there. Only the
+/// offered `directory` tells one applicant from another.
+pub(super) fn may_own_silent_address(directory: Option<DirectoryId>, was_refused: bool) -> bool {
+    directory.is_none() || !was_refused
 }
 
 impl Report {

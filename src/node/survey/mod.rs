@@ -20,6 +20,7 @@
 //! | `same_history` | a member whose log contradicts or lacks committed entries stops |
 //! | `clones` | of two processes with one directory, the one at the member's address wins |
 //! | `rivals` | a second serving cluster that may get the same clients is reported |
+//! | `applicants` | only the process at a member's address takes that member's place |
 //! | `backup` | a `RAFT_RESTORE` with which the cluster did not begin is reported |
 //! | `bootstrap` | when empty members form a cluster |
 //! | `lineage` | a member stores its cluster's lineage before it receives data |
@@ -28,6 +29,7 @@
 //! | `schedule` | when each address is surveyed |
 //! | `legacy` | what is assumed about peers of earlier releases |
 
+mod applicants;
 mod backup;
 mod bootstrap;
 mod clones;
@@ -64,6 +66,7 @@ use rivals::Rivals;
 use schedule::Schedule;
 
 pub(crate) use crate::storage::{Ancestry, Force, RestorePoint};
+pub use applicants::{Applicants, Application, Occupant};
 pub use backup::{NamedBackup, RestoreOutcome};
 pub(crate) use backup::{backup_fingerprint, restored_cluster_id};
 pub use bootstrap::Formation;

@@ -137,6 +137,10 @@ impl Cause {
                 Remedy::of(When::HasMoved, [UpdateAddress(*id)])
                     .or(When::ForNewMember, as_new_member(config, None, vec![by.to_string()]))
             }
+            Self::NotAccepted { refused: Some((_, Why::NotAtAddress)), .. } => {
+                Remedy::of(When::SettingsAreCopied, [Correct(Correction::CopiedSettings)])
+                    .or(When::Otherwise, [Correct(Correction::Reachability)])
+            }
             Self::NotAccepted { refused: Some((by, why)), .. } => {
                 Remedy::of(When::IsClusterToJoin, after_refusal(config, by, *why))
                     .or(When::Otherwise, [StartOthers])

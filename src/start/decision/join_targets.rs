@@ -169,7 +169,9 @@ fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {
         Applicant::Rejoined => Some(&[][..]),
     };
     match declined.why {
-        Why::NotNow | Why::TooOld | Why::OnlyCopy | Why::OtherAddress(_) => false,
+        Why::NotNow | Why::TooOld | Why::OnlyCopy | Why::OtherAddress(_) | Why::NotAtAddress => {
+            false
+        }
         Why::NoMember => contacts.is_none_or(|contacts| contacts.contains(by)),
         Why::IdSpent(_) | Why::IdInUse | Why::AddressInUse(_) | Why::Other => {
             contacts.is_none_or(|contacts| contacts.is_empty() || contacts.contains(by))

@@ -30,12 +30,13 @@ impl<P: Platform> Start<'_, P> {
                 ClusterAct::Join { applicant, join_target, replaces } => {
                     let disk = runner.disk()?;
                     let request = join::request(&disk, identity, &applicant, replaces, offered)?;
-                    let outcome =
-                        match runner.platform.join(&applicant, &join_target, request.clone()).await
-                        {
-                            Ok(reply) => join::on_acceptance(&disk, &request, &join_target, reply)?,
-                            Err(declined) => Err(declined),
-                        };
+                    let token = runner.listen_as_applicant()?;
+                    let reply =
+                        runner.platform.join(&applicant, &join_target, request.clone(), token);
+                    let outcome = match reply.await {
+                        Ok(reply) => join::on_acceptance(&disk, &request, &join_target, reply)?,
+                        Err(declined) => Err(declined),
+                    };
                     match outcome {
                         Ok(cluster) => {
                             runner.read_own_directory()?;

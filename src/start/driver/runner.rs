@@ -15,8 +15,9 @@ use crate::start::directory::Directory;
 use crate::start::error::StartError;
 use crate::start::file_system::FileSystem;
 use crate::start::platform::{DiskOf, Platform};
-use crate::start::round::{Answer, Question, Round};
+use crate::start::round::{Answer, Question, Round, Shown};
 use crate::storage::{self, Fence};
+use crate::transport::AddressToken;
 
 /// The bounds of the backoff between two rounds of queries to the peers. The backoff grows because
 /// a peer that still runs etcd logs every request.
@@ -49,6 +50,8 @@ pub(super) struct Runner<'a, P> {
     pub(super) config: &'a NodeConfig,
     pub(super) platform: P,
     pub(super) facts: StartFacts,
+    /// The token of this phase's join requests, once there was one.
+    applicant: Option<AddressToken>,
     warned: BTreeSet<String>,
     /// The uptime at the first wait of this phase.
     waiting_since: Option<Duration>,
@@ -57,7 +60,14 @@ pub(super) struct Runner<'a, P> {
 impl<'a, P: Platform> Runner<'a, P> {
     pub(super) fn new(config: &'a NodeConfig, platform: P, held: Description) -> Self {
         let facts = StartFacts { held, ..StartFacts::default() };
-        Self { config, platform, facts, warned: BTreeSet::new(), waiting_since: None }
+        Self {
+            config,
+            platform,
+            facts,
+            applicant: None,
+            warned: BTreeSet::new(),
+            waiting_since: None,
+        }
     }
 
     /// Calls `decide` and carries out the shared steps, until it returns a phase-specific action.
@@ -86,7 +96,7 @@ impl<'a, P: Platform> Runner<'a, P> {
     }
 
     async fn ask(&mut self, question: Question, addresses: &[HostPort]) -> Result<(), StartError> {
-        self.platform.show(question.shown())?;
+        self.platform.show(question.shown().or(self.applicant.map(Shown::Applicant)))?;
         let mut answers = self.platform.ask(&question, addresses).await?;
         if let Question::Reports { .. } = question {
             let mut callers = self.platform.take_callers();
@@ -109,6 +119,17 @@ impl<'a, P: Platform> Runner<'a, P> {
         Ok(())
     }
 
+    /// Opens the peer port for a join request, so that the cluster can call back, and returns the
+    /// request's token. The port stays open between requests, because a proxy may check it.
+    pub(super) fn listen_as_applicant(&mut self) -> Result<AddressToken, StartError> {
+        let platform = &mut self.platform;
+        let mut random = || u128::from(platform.random());
+        let token =
+            *self.applicant.get_or_insert_with(|| AddressToken::new(random() << 64 | random()));
+        self.platform.show(Some(Shown::Applicant(token)))?;
+        Ok(token)
+    }
+
     pub(super) async fn wait(&mut self, cause: &Cause) {
         let now = self.platform.uptime();
         self.facts.waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
@@ -128,6 +149,7 @@ impl<'a, P: Platform> Runner<'a, P> {
     pub(super) fn end_phase(&mut self) -> Result<(), StartError> {
         self.facts =
             StartFacts { held: std::mem::take(&mut self.facts.held), ..StartFacts::default() };
+        self.applicant = None;
         self.warned = BTreeSet::new();
         self.waiting_since = None;
         self.platform.show(None)

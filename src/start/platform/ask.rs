@@ -11,7 +11,7 @@ use tonic::{Code, Extensions, Request, Status};
 
 use crate::api::health_client;
 use crate::api::peer::import::{self, ImportState};
-use crate::api::peer::{empty_pod, survey};
+use crate::api::peer::{survey, vacant};
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
@@ -98,7 +98,7 @@ impl Asker<'_> {
         let inquiry = Report::inquiry(id, self.config.peer_advertise.to_string());
         match self.exchange(address, inquiry).await {
             Ok(report) => Ok(Answer::Report(Box::new(report))),
-            Err(status) => match empty_pod::address_in(&status) {
+            Err(status) => match vacant::label_in(&status).filter(|at| !vacant::is_applicant(at)) {
                 Some(pod_address) => Ok(Answer::EmptyPod(pod_address.to_owned())),
                 None => Err(status),
             },

@@ -10,9 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tracing::error;
 
-use crate::api::peer::empty_pod;
 use crate::api::peer::import::ImportService;
 use crate::api::peer::survey::{Call, SurveyService};
+use crate::api::peer::vacant;
 use crate::config::NodeConfig;
 use crate::node::survey::Report;
 use crate::os::sync::MutexExt;
@@ -108,7 +108,8 @@ fn routes(
 ) -> Routes {
     let surveys = |refusal| SurveyService::server(calls, refusal);
     let routes = match shown {
-        Shown::EmptyPod => return empty_pod::routes(&config.peer_advertise),
+        Shown::EmptyPod => return vacant::pod_routes(&config.peer_advertise),
+        Shown::Applicant(token) => return vacant::applicant_routes(*token),
         Shown::Offer(responder) => {
             ImportService::waiting(responder.copy.offer, surveys("it waits to import etcd's data"))
         }

@@ -10,11 +10,11 @@ use crate::net::address::HostPort;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::proto::raft::replicas_client::ReplicasClient;
-use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
+use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, NOT_AT_ADDRESS_KEY, ONLY_COPY_KEY};
 use crate::raft::NodeId;
 use crate::start::capacity::Capacity;
 use crate::start::join::{Applicant, Declined, Why};
-use crate::transport::{CallTimeouts, Callee, PeerClient};
+use crate::transport::{AddressToken, CallTimeouts, Callee, PeerClient};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a join request. It is long, because the response needs a leader and a quorum.
@@ -32,10 +32,12 @@ pub(super) async fn send(
     applicant: &Applicant,
     join_target: &HostPort,
     request: wire::JoinRequest,
+    token: AddressToken,
 ) -> Result<wire::JoinReply, Declined> {
     let call = async |channel, mut metadata: MetadataMap| {
         let capacity = serde_json::to_vec(&Capacity::of(config)).expect("numbers");
         metadata.insert_bin(CAPACITY_KEY, MetadataValue::from_bytes(&capacity));
+        token.add_to(&mut metadata);
         let request = Request::from_parts(metadata, Extensions::new(), request);
         match applicant {
             Applicant::Replica => ReplicasClient::new(channel).join(request).await,
@@ -64,6 +66,7 @@ impl Declined {
                 (Code::AlreadyExists, None) => Why::IdInUse,
                 (Code::InvalidArgument | Code::FailedPrecondition, _) => Why::Other,
                 _ if status.metadata().contains_key(ONLY_COPY_KEY) => Why::OnlyCopy,
+                _ if status.metadata().contains_key(NOT_AT_ADDRESS_KEY) => Why::NotAtAddress,
                 _ => Why::NotNow,
             };
         Self { why, text: status.message().to_owned() }

@@ -13,6 +13,7 @@ use crate::backup::Backup;
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::proto::raft::{JoinReply, JoinRequest};
+use crate::transport::AddressToken;
 
 use super::cause::Cause;
 use super::error::StartError;
@@ -70,5 +71,6 @@ pub trait Platform {
         applicant: &Applicant,
         join_target: &HostPort,
         request: JoinRequest,
+        token: AddressToken,
     ) -> Result<JoinReply, Declined>;
 }

@@ -25,6 +25,7 @@ use crate::start::restore;
 use crate::start::round::{Answer, Question, Shown};
 use crate::start::security::Security;
 use crate::storage::RealDisk;
+use crate::transport::AddressToken;
 
 use super::ask::Asker;
 use super::early_port::EarlyPort;
@@ -166,11 +167,10 @@ impl Platform for RealPlatform<'_> {
         question: &Question,
         addresses: &[HostPort],
     ) -> Result<Vec<(HostPort, Answer)>, StartError> {
-        // Before joining, check that the data directory and the peer port are usable. Otherwise the
-        // cluster would gain a member that can never start.
+        // Before joining, check that the data directory is usable. Otherwise the cluster would gain
+        // a member that can never start.
         if let Question::Members(_) = question {
             RealDisk::open(&self.config.data_dir)?;
-            listen_for_peers(self.config, &[])?;
         }
         let asker = Asker { config: self.config, client: &self.security.client };
         Ok(asker.ask(question, addresses).await)
@@ -181,7 +181,9 @@ impl Platform for RealPlatform<'_> {
         applicant: &Applicant,
         join_target: &HostPort,
         request: JoinRequest,
+        token: AddressToken,
     ) -> Result<JoinReply, Declined> {
-        join_call::send(self.config, &self.security.client, applicant, join_target, request).await
+        join_call::send(self.config, &self.security.client, applicant, join_target, request, token)
+            .await
     }
 }

@@ -12,6 +12,8 @@ pub enum Correction {
     InitialMembers,
     PeerAddress,
     OwnAddress,
+    CopiedSettings,
+    Reachability,
     RestoreSettings,
     Scaling,
     StatefulSetName,
@@ -39,6 +41,14 @@ impl Correction {
             Self::InitialMembers => "correct RAFT_PEERS",
             Self::PeerAddress => "correct the address",
             Self::OwnAddress => "choose another address",
+            Self::CopiedSettings => {
+                "stop this process, move the contents of its data directory away, and give it its \
+                 own token and addresses (\"Rehearse a restore\" in docs/backup.md)"
+            }
+            Self::Reachability => {
+                "let the members reach this process at that address: check RAFT_PEER_LISTEN, DNS \
+                 and firewalls, and stop any other process there"
+            }
             Self::RestoreSettings => {
                 "set RAFT_RESTORE and any RAFT_RESTORE_BUMP_REVISION as they were"
             }

@@ -270,7 +270,7 @@ async fn second_machine_with_the_same_id_cannot_replace_a_reachable_member() {
         cluster.ids().into_iter().map(|id| format!("{id}={}", cluster.member(id).peer_addr));
     second.set("RAFT_PEERS", &peers.collect::<Vec<_>>().join(","));
     second.start();
-    second.logged("the member is in touch").await;
+    second.logged("another process answers there").await;
     assert_eq!(cluster.settled().await.term, lead.term, "no election");
     cluster.client(id).surely_put("k", "v").await;
 }

@@ -2,7 +2,7 @@
 
 use raft_node::net::address::HostPort;
 use raft_node::node::Event;
-use raft_node::node::survey::{Report, ReportSource};
+use raft_node::node::survey::{Application, Occupant, Report, ReportSource};
 use raft_node::proto::raft::{Address, JoinReply, JoinRequest};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
 use raft_node::start::join::Why;
@@ -11,7 +11,7 @@ use raft_node::start::round::{Answer, Listing, Question, Shown};
 use crate::member::process::CallId;
 
 use super::machine::env::Addresses;
-use super::machine::process::LATEST;
+use super::machine::process::{LATEST, TICK_MS};
 use super::world::World;
 
 impl World {
@@ -122,6 +122,24 @@ impl World {
         members
     }
 
+    /// Lets host `via` call the address that host `at` claims in `request`, and judge the answer.
+    fn call_back(&mut self, via: usize, at: usize, request: &JoinRequest) -> Result<(), Why> {
+        let id = NodeId::new(request.id).expect("positive");
+        let address = self.hosts[via].env.overrides.get(&id).unwrap_or(&request.address);
+        let occupant = if self.hosts[at].listens == *address {
+            Occupant::Applicant
+        } else if self.reach(via, address).is_some() || self.reach_start(via, address).is_some() {
+            Occupant::OtherProcess
+        } else {
+            Occupant::Nobody
+        };
+        let directory = (request.directory_id != 0).then_some(DirectoryId(request.directory_id));
+        let application = Application { id, directory, is_listening: true, caller: String::new() };
+        let now_ms = self.now * TICK_MS;
+        let is_admitted = self.process_mut(via).applicants.admits(application, occupant, now_ms);
+        if is_admitted { Ok(()) } else { Err(Why::NotAtAddress) }
+    }
+
     /// Handles a join request by the rules of `handlers::Membership`. If a membership change is
     /// needed, this proposes it and returns `NotNow`; a retry succeeds once the change is applied.
     pub(super) fn admit(
@@ -152,6 +170,10 @@ impl World {
         let is_listed = members.get(&id) == Some(&address);
         let offered = (request.directory_id != 0).then_some(DirectoryId(request.directory_id));
         let named = config.directories.get(&id).copied();
+        let is_repeat = offered.is_some() && offered == named;
+        if (is_listed && !is_repeat) || request.replaces != 0 {
+            self.call_back(via, at, request)?;
+        }
         let changes = match (offered, named) {
             _ if config.was_removed(id) => return Err(Why::IdSpent(next_id(&config))),
             (None, _) if config.is_member(id) => {

@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::mem::discriminant;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use raft_node::start::import::{EtcdCopy, EtcdDirectory};
 use raft_node::start::join::{Applicant, Declined};
 use raft_node::start::platform::Platform;
 use raft_node::start::round::{Answer, Question, Shown};
+use raft_node::transport::AddressToken;
 
 use crate::rng::Rng;
 use crate::starts::etcd::EtcdData;
@@ -143,7 +145,7 @@ impl Platform for SimPlatform {
 
     fn show(&mut self, shown: Option<Shown>) -> Result<(), StartError> {
         let mut link = self.link.borrow_mut();
-        if shown.is_none() {
+        if shown.as_ref().map(discriminant) != link.shown.as_ref().map(discriminant) {
             link.callers.clear();
         }
         link.shown = shown;
@@ -170,11 +172,13 @@ impl Platform for SimPlatform {
         applicant: &Applicant,
         join_target: &HostPort,
         request: JoinRequest,
+        token: AddressToken,
     ) -> Result<JoinReply, Declined> {
         let is_replica = *applicant == Applicant::Replica;
         let join_target = join_target.clone();
-        let reply =
-            self.call(move |world, at| world.admit(at, &join_target, &request, is_replica)).await;
+        let reply = self
+            .call(move |world, at| world.admit(at, &join_target, &request, is_replica, token))
+            .await;
         reply.map_err(|why| Declined { why, text: format!("{why:?}") })
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use raft_node::config::NodeConfig;
 use raft_node::kv::Machine;
 use raft_node::node::replay::{self, Replayed};
-use raft_node::node::survey::{Local, Participation, Settings, Survey};
+use raft_node::node::survey::{Applicants, Local, Participation, Settings, Survey};
 use raft_node::node::{Effect, Engine, EngineConfig, Event, PeerTable};
 use raft_node::raft::{
     Body, Entry, Index, Message, NodeId, Payload, Persist, PersistSeq, SnapshotMeta,
@@ -44,6 +44,7 @@ pub struct Process {
     pub engine: Engine<CallId>,
     pub directories: PeerDirectories<SimDisk>,
     pub survey: Survey,
+    pub applicants: Applicants,
     pub participation: Participation,
     pub table: PeerTable,
     pub machine: Machine,
@@ -119,6 +120,7 @@ impl Process {
         let engine = Engine::new(config, restored, latest_snapshot, 0).waiting();
         Self {
             survey: Survey::new(settings.clone(), &engine.view(LATEST)),
+            applicants: Applicants::default(),
             participation: Participation::Waiting,
             table: PeerTable::default(),
             surveys: BTreeMap::new(),

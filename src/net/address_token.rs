@@ -33,6 +33,12 @@ impl fmt::Debug for AddressToken {
     }
 }
 
+impl fmt::Display for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
 impl AddressToken {
     /// Creates a token from `random`, which must be unguessable.
     pub fn new(random: u128) -> Self {
