@@ -40,6 +40,7 @@ pub(super) const ALL: &[Card] = &[
     RESTORE_IGNORED,
     RESTORE_UNVERIFIED,
     FORMS_ALONE,
+    APPLICANT_REFUSED,
     HALTED,
     DISK_FULL,
     DISK_HUNG,
@@ -279,6 +280,18 @@ pub(super) const FORMS_ALONE: Card = Card {
              list all members in --initial-cluster.",
     command: None,
     manual: "docs/membership.md#grow-shrink-replace",
+};
+
+pub(super) const APPLICANT_REFUSED: Card = Card {
+    kind: "applicant-refused",
+    severity: Severity::Warning,
+    title: "A process asks for a member's place, and keeps being refused",
+    effect: "No change in service. That process gets no data, and serves no client.",
+    remedy: "If that process has a copy of the member's settings, as in a restore drill, stop it. \
+             If it is the real member, let the other members reach its peer address: check its \
+             RAFT_PEER_LISTEN, DNS and firewalls.",
+    command: None,
+    manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
 
 pub(super) const HALTED: Card = Card {

@@ -1,6 +1,7 @@
 //! Decides which advice applies, without I/O. If a Prometheus alert covers the same condition, the
 //! rule here uses the same threshold.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -79,6 +80,7 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
         advisor.find(&cards::WAITING, facts.view.by.get(), awaited);
     }
     advisor.alarms();
+    advisor.applicants();
     // While this member has no leader, skip the other replicas. They may only appear to be
     // unreachable or stale because this member is partitioned.
     let is_judged = |view: &&MemberView| facts.has_leader || view.member.id == facts.view.by;
@@ -221,6 +223,21 @@ impl Advisor<'_> {
                  member"
             );
             self.find(card, id.get(), &predicate);
+        }
+    }
+
+    /// Reports each refused applicant once, although several members refuse it.
+    fn applicants(&mut self) {
+        let reports = self.facts.reports();
+        let refused =
+            reports.flat_map(|(_, report)| report.conditions.refused_applicants.persistent());
+        let distinct: BTreeSet<_> = refused.map(|refused| (refused.id, &refused.caller)).collect();
+        for (id, caller) in distinct {
+            let predicate = format!(
+                "has an applicant that calls from {caller}, and that does not answer at the \
+                 member's peer address"
+            );
+            self.find(&cards::APPLICANT_REFUSED, id, &predicate);
         }
     }
 

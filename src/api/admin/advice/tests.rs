@@ -7,6 +7,7 @@ use crate::handlers::{ClusterView, MemberView};
 use crate::kv::{Alarm, AlarmKind};
 use crate::node::replica_lag::ReplicaLag;
 use crate::node::status::conditions::Conditions;
+use crate::node::survey::{Application, Occupant};
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
 use crate::telemetry::metrics::{ArchiveReport, Task};
@@ -124,6 +125,26 @@ fn advice_reports_rolled_back_volumes_ignored_restores_and_second_clusters() {
         with_report(|report| report.conditions.rivals = vec!["x:1".into()]),
         "second-cluster"
     );
+}
+
+#[test]
+fn advice_names_a_refused_applicant_once_although_several_members_refuse_it() {
+    let refuse_until = |last_ms| {
+        let change = |members: &mut [MemberView]| {
+            for (member, now_ms) in [(1, 0), (1, last_ms), (2, 0), (2, last_ms)] {
+                let caller = "10.0.0.9".to_owned();
+                let application =
+                    Application { id: id(1), directory: None, is_listening: true, caller };
+                let conditions =
+                    &mut Arc::make_mut(members[member].report.as_mut().unwrap()).conditions;
+                conditions.refused_applicants.admits(application, Occupant::Nobody, now_ms);
+            }
+        };
+        let advice = advice(&[2, 3], change, |_| ());
+        advice.into_iter().map(|advice| (advice.kind, advice.findings.len())).collect::<Vec<_>>()
+    };
+    assert_eq!(refuse_until(1000), []);
+    assert_eq!(refuse_until(9000), [("applicant-refused".to_owned(), 1)]);
 }
 
 #[test]
