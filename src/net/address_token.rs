@@ -1,5 +1,5 @@
-//! Address tokens let a member without a certificate prove, on first contact, that it owns its peer
-//! address.
+//! Address tokens let a process prove, on first contact, that it owns a member's peer address. A
+//! process with credentials needs that proof only until some peer has dialled it.
 //!
 //! Each process has a random token. Its calls contain the token, and it calls only the addresses of
 //! members. Its responses contain the hash of the token. So a member learns the hash of a peer by

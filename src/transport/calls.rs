@@ -25,7 +25,7 @@ use super::peer::Peer;
 use super::peers::Peers;
 use super::queue::Dropped;
 use super::route::Kind;
-use super::{Delivery, Inbox, PeerCounts, dial, metadata, tunnel};
+use super::{Delivery, Inbox, PeerCounts, dial, tunnel};
 use crate::net::tunnel::Tunnel;
 use crate::proto::TRANSFEREE_KEY;
 use crate::proto::raft as wire;
@@ -180,7 +180,7 @@ impl PeerCalls {
         let peer = self.peer(member)?;
         let mut client = DiagnosticsClient::new(self.channel(&peer)?);
         let request = wire::ReportRequest { route: Some(self.0.route(member)), samples_after_ms };
-        let request = metadata::signed(request, &self.0.config);
+        let request = self.0.signed(request);
         client.report(request).await
     }
 
@@ -197,7 +197,7 @@ impl PeerCalls {
         let peer = self.peer(member)?;
         let mut client = DiagnosticsClient::new(self.channel(&peer)?);
         let request = wire::EntryTimesRequest { route: Some(self.0.route(member)), indexes };
-        let request = metadata::signed(request, &self.0.config);
+        let request = self.0.signed(request);
         Ok(client.entry_times(request).await?.into_inner().entries)
     }
 
@@ -215,7 +215,7 @@ impl PeerCalls {
         let peer = self.peer(leader)?;
         let mut client = LeadershipClient::new(self.channel(&peer)?);
         let request = wire::TransferRequest { route: Some(self.0.route(leader)) };
-        let mut request = metadata::signed(request, &self.0.config);
+        let mut request = self.0.signed(request);
         if let Some(target) = target {
             request.metadata_mut().insert(TRANSFEREE_KEY, target.get().into());
         }
@@ -230,7 +230,7 @@ impl PeerCalls {
             return Err(Status::unavailable("not connected"));
         }
         let request = wire::DrainRequest { route: Some(self.0.route(member)) };
-        let request = metadata::signed(request, &self.0.config);
+        let request = self.0.signed(request);
         TunnelClient::new(self.channel(&peer)?).drain(request).await.map(drop)
     }
 

@@ -4,8 +4,9 @@
 //! |---|---|---|
 //! | `raft-instance` | calls; responses to known members | the sender's [`DirectoryId`] |
 //! | `raft-receiver-instance` | calls | the receiver's directory id, if the sender knows it |
-//! | `raft-address-token` | calls | see `address_token` |
-//! | `raft-address-token-hash` | responses | see `address_token` |
+//! | `raft-address-token` | calls | see `net::address_token` |
+//! | `raft-address-token-hash` | responses | see `net::address_token` |
+//! | `raft-unreached` | calls | no peer has dialled the sender yet |
 //! | `raft-secret` | calls | the secret of the cluster, if there is one |
 //! | `raft-answers-leases` | both | the sender takes lease requests on its streams |
 //! | `raft-rejected` | permanent refusals | the reason |
@@ -31,6 +32,7 @@ const DIRECTORY_ID: &str = "raft-instance";
 const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
 const ANSWERS_LEASES: &str = "raft-answers-leases";
 const REJECTED: &str = "raft-rejected";
+const UNREACHED: &str = "raft-unreached";
 
 /// Builds a request with this member's credentials. Send it only to a member's address.
 pub fn signed<T>(message: T, config: &Config) -> Request<T> {
@@ -45,12 +47,18 @@ pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     request
 }
 
-/// Like [`signed`], but also sends `known`: the data directory id that this member has recorded for
-/// the receiver, if any.
-pub fn signed_to<T>(message: T, config: &Config, known: Option<DirectoryId>) -> Request<T> {
-    let mut request = signed(message, config);
-    add_directory_id(request.metadata_mut(), RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
-    request
+/// Adds `known` to a call: the data directory id that this member has recorded for the receiver.
+pub fn add_receiver_directory(metadata: &mut MetadataMap, known: Option<DirectoryId>) {
+    add_directory_id(metadata, RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
+}
+
+pub fn add_unreached(metadata: &mut MetadataMap) {
+    metadata.insert(UNREACHED, MetadataValue::from_static("1"));
+}
+
+/// Whether the sender of a call says that no peer has dialled it yet.
+pub fn is_unreached(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(UNREACHED)
 }
 
 /// Whether the sender of a call knows this member's data directory.
@@ -128,6 +136,12 @@ mod tests {
         Config { directory_id, ..Config::new(1, NodeId::new(1).unwrap()) }
     }
 
+    fn signed_to(config: &Config, known: Option<DirectoryId>) -> Request<()> {
+        let mut request = signed((), config);
+        add_receiver_directory(request.metadata_mut(), known);
+        request
+    }
+
     #[test]
     fn data_directory_id_survives_a_round_trip_through_grpc_metadata() {
         for id in [1, u64::MAX] {
@@ -145,12 +159,11 @@ mod tests {
     #[test]
     fn receiver_recognises_its_own_data_directory_id_in_the_metadata_of_a_call() {
         let (caller, receiver) = (member(7), member(8));
-        let knows =
-            |known| knows_our_directory(signed_to((), &caller, known).metadata(), &receiver);
+        let knows = |known| knows_our_directory(signed_to(&caller, known).metadata(), &receiver);
         assert!(knows(Some(DirectoryId(8))));
         assert!(!knows(Some(DirectoryId(7))) && !knows(None));
         let without = member(0);
-        assert!(!knows_our_directory(signed_to((), &caller, None).metadata(), &without));
+        assert!(!knows_our_directory(signed_to(&caller, None).metadata(), &without));
         assert_eq!(directory_id(answered((), &receiver, false).metadata()), None);
     }
 

@@ -14,17 +14,18 @@ use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use tokio::sync::Semaphore;
+use tonic::Request;
 use tracing::error;
 
 use super::counts::{Counters, PeerCounts};
 use super::log::Log;
 use super::peer::Peer;
 use super::queue::Dropped;
-use super::{Config, decode, encode};
+use super::{Config, decode, encode, metadata};
 use crate::os::sync::RwLockExt;
 use crate::proto::raft as wire;
 use crate::raft::message::Message;
-use crate::raft::types::NodeId;
+use crate::raft::types::{DirectoryId, NodeId};
 
 /// Maximum number of inbound-only peers: nodes that call this member, but are not in its member
 /// list.
@@ -44,6 +45,8 @@ pub struct Peers {
     by_id: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Members that were removed for good.
     removed: RwLock<BTreeSet<NodeId>>,
+    /// Whether a peer has dialled this process, which shows that the process is at its address.
+    is_reached: AtomicBool,
     closed: AtomicBool,
     started: Instant,
 }
@@ -57,6 +60,7 @@ impl Peers {
             receiving: Semaphore::new(1),
             by_id: RwLock::default(),
             removed: RwLock::default(),
+            is_reached: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             started: Instant::now(),
         }
@@ -99,6 +103,26 @@ impl Peers {
     /// The route of a frame from this member to `to`.
     pub fn route(&self, to: NodeId) -> wire::Route {
         encode::route(self.config.cluster, self.config.me, to)
+    }
+
+    /// Builds a request with this member's credentials. Send it only to a member's address.
+    pub fn signed<T>(&self, message: T) -> Request<T> {
+        let mut request = metadata::signed(message, &self.config);
+        if !self.is_reached.load(Ordering::Relaxed) {
+            metadata::add_unreached(request.metadata_mut());
+        }
+        request
+    }
+
+    /// Like [`Self::signed`], but also sends the directory id that is `known` for the receiver.
+    pub fn signed_to<T>(&self, message: T, known: Option<DirectoryId>) -> Request<T> {
+        let mut request = self.signed(message);
+        metadata::add_receiver_directory(request.metadata_mut(), known);
+        request
+    }
+
+    pub fn set_reached(&self) {
+        self.is_reached.store(true, Ordering::Relaxed);
     }
 
     /// Returns the calling peer, given the route in the first frame of its stream or call. An

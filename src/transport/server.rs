@@ -73,6 +73,7 @@ impl<I: Inbox, S> Service<I, S> {
             connection.check_member_at(route.from, address).map_err(|why| refused(why.into()))?;
         }
         let peer = self.peers.caller(route).map_err(refused)?;
+        self.peers.set_reached();
         let check = self.inbox.verify_claim(&claim(connection, metadata, &peer));
         if matches!(check, ClaimCheck::Unknown | ClaimCheck::Unproven) {
             peer.set_unproven();
@@ -306,11 +307,16 @@ pub(super) fn connection_of(extensions: &Extensions) -> PeerConnection {
 
 /// The identity that a caller claims, after its certificate was checked.
 fn claim(connection: &PeerConnection, metadata: &MetadataMap, peer: &Peer) -> Claim {
+    // Credentials get copied with a member's settings. So they give no member's place to a process
+    // that no peer has found at the member's address.
+    let is_member = peer.addr().is_some();
+    let may_be_copy = is_member && metadata::is_unreached(metadata);
+    let has_credentials = connection.is_authenticated() && !may_be_copy;
     Claim {
         id: peer.id,
         directory: metadata::directory_id(metadata),
-        is_member: peer.addr().is_some(),
-        is_proven: connection.is_authenticated() || peer.has_token(metadata),
+        is_member,
+        is_proven: has_credentials || peer.has_token(metadata),
     }
 }
 

@@ -26,7 +26,6 @@ use super::peer::Peer;
 use super::peers::Peers;
 use super::{
     Config, Delivery, Inbox, SnapshotSink, SnapshotSource, Snapshots, WINDOW_TIMEOUT, dial,
-    metadata,
 };
 use crate::proto::raft as wire;
 use crate::proto::raft::snapshot_frame::Body;
@@ -118,7 +117,7 @@ impl Outgoing<'_> {
         let (frames, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let feed = Feed { config, route: self.peers.route(self.peer.id), frames };
         let feeding = feed.run(header, source);
-        let pieces = metadata::signed(ReceiverStream::new(receiver), config);
+        let pieces = self.peers.signed(ReceiverStream::new(receiver));
         let answer = client.install_snapshot(pieces);
         tokio::pin!(feeding, answer);
         let bytes = tokio::select! {

@@ -24,7 +24,7 @@ use super::decode::Decoder;
 use super::peer::Peer;
 use super::peers::Peers;
 use super::server::{Service, connection_of, first};
-use super::{Inbox, dial, metadata};
+use super::{Inbox, dial};
 
 /// How often a tunnel checks that a control connection with its peer is still open.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
@@ -89,7 +89,7 @@ pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     let route = Some(peers.route(member));
     let (writer, outbound) = tunnel::outbound();
     let frames = stream::iter([Bytes::new()]).chain(outbound);
-    let request = metadata::signed(frames.map(move |data| TunnelFrame { route, data }), config);
+    let request = peers.signed(frames.map(move |data| TunnelFrame { route, data }));
     let response = timeout(config.dial_timeout, TunnelClient::new(channel).open(request)).await?;
     let frames = response.map_err(io::Error::other)?.into_inner();
     Ok(tunnel::end(inbound(peers, peer, frames), writer))

@@ -203,8 +203,8 @@ impl<I: Inbox> Outbound<I> {
         let beats = peer.beats.open_with(config.control, hello);
         let forwards = peer.forwards.open_with(config.bulk, encode::forward_hello(route));
         let known = self.inbox.known_directory(peer.id);
-        let beats = metadata::signed_to(beats, config, known);
-        let forwards = metadata::signed_to(forwards, config, known);
+        let beats = self.peers.signed_to(beats, known);
+        let forwards = self.peers.signed_to(forwards, known);
         let streams =
             async { tokio::try_join!(client.append_entries(beats), second.forward(forwards)) };
         let (beat_replies, forward_replies) = self.await_headers(streams).await?;
@@ -398,7 +398,7 @@ impl<I: Inbox> Outbound<I> {
         let hello = encode::append_hello(self.peers.route(peer.id), Lane::Bulk);
         let appends = peer.appends.open_with(config.bulk, hello);
         let known = self.inbox.known_directory(peer.id);
-        let appends = metadata::signed_to(appends, config, known);
+        let appends = self.peers.signed_to(appends, known);
         let replies = self.await_headers(client.append_entries(appends)).await?;
         self.check_directory(replies.metadata(), known)?;
         Ok(replies.into_inner())
@@ -458,13 +458,13 @@ async fn make_call(
     let answer = async {
         match call {
             Call::Vote(frame) => {
-                let mut request = metadata::signed_to(frame, &peers.config, known);
+                let mut request = peers.signed_to(frame, known);
                 request.set_timeout(timeout);
                 let (metadata, reply, _) = client.request_vote(request).await?.into_parts();
                 Ok(Some((decoder.vote_reply(&reply)?, metadata, known)))
             }
             Call::TimeoutNow(frame) => {
-                client.timeout_now(metadata::signed(frame, &peers.config)).await?;
+                client.timeout_now(peers.signed(frame)).await?;
                 Ok::<_, Status>(None)
             }
         }

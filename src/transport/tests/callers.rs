@@ -96,6 +96,21 @@ fn authenticated_caller_keeps_its_streams_when_it_becomes_a_member() {
     assert_eq!(node1.transport.counters().peers_lost, 0, "no connection was closed");
 }
 
+/// Member 2 cannot dial member 1. Only member 3 can, once it runs.
+#[test]
+fn credentials_give_a_members_place_only_to_a_process_that_a_peer_has_dialled() {
+    let ([node1, node2], peers) = two_listeners();
+    let ([node3, _silent], more) = two_listeners();
+    let node1 = Member::start_with(trusting(1), node1, &peers, Store::default());
+    let wrong_address = [(node(1), more[1].1.clone())];
+    let mut node2 = Member::start_with(trusting(2), node2, &wrong_address, Store::default());
+    until("member 1 dials again and again", || node1.transport.counters().dials > 4);
+    assert!(!node1.transport.connected(node(2)));
+
+    let _node3 = Member::start_with(trusting(3), node3, &peers[..1], Store::default());
+    node1.send_until_received(&mut node2, &beat(7));
+}
+
 /// Streams without proof of identity must end, because any host could have opened them in advance
 /// with the id of a future member.
 #[test]
