@@ -36,7 +36,7 @@ pub(super) fn response(relation: Relation, meeting: &Meeting) -> Response {
     // A member without client data has nothing to lose, so it is rebuilt instead of exiting.
     let or_emptied = |reason| if own.is_unused { Emptied } else { reason };
     match relation {
-        Relation::Starting if awaits_restore(own, sender) => Stop(Emptied),
+        Relation::Starting if awaits_restore(meeting) => Stop(Emptied),
         Relation::Starting | Relation::Unconfirmed => Ignore,
 
         // Of two processes with one directory, the process at the member's address continues.
@@ -80,8 +80,9 @@ pub(super) fn response(relation: Relation, meeting: &Meeting) -> Response {
 ///
 /// Example: members 1 and 2 form an empty cluster between two steps of a restore. When member 3
 /// starts with `RAFT_RESTORE`, they are fenced.
-fn awaits_restore(own: &Report, sender: &Report) -> bool {
-    let is_listed = own.members.get(&sender.id) == Some(&sender.address);
+fn awaits_restore(meeting: &Meeting) -> bool {
+    let Meeting { own, sender, .. } = *meeting;
+    let is_listed = meeting.listed_address().is_some();
     sender.names_backup && sender.family == Some(own.cluster_id) && is_listed && own.is_unused
 }
 

@@ -367,3 +367,21 @@ fn only_a_sole_initial_member_outwaits_the_hanging_calls_of_peers() {
         assert_eq!(survey.may_form(now_ms), may_form, "{initial} members after {now_ms} ms");
     }
 }
+
+#[test]
+fn restoring_process_stops_an_unused_cluster_only_from_its_listed_address() {
+    let inquiry = Report::inquiry(id(2), "node2:5001".to_owned());
+    let waiting = Report { family: Some(7), names_backup: true, ..inquiry };
+    let restored = Report { cluster_id: 8, ..call_without_data(200) };
+    for sender in [waiting, restored] {
+        for (from, is_stopped) in
+            [(ReportSource::Called, false), (ReportSource::Asked("node2:5001"), true)]
+        {
+            let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
+            local.log.peers = local.log.members.clone();
+            (local.log.is_applied, local.is_store_unused) = (true, true);
+            survey.on_report(&local, from, &sender);
+            assert_eq!(survey.verdict().is_some(), is_stopped, "{from:?} {sender:?}");
+        }
+    }
+}
