@@ -7,7 +7,7 @@ use crate::storage::{Fence, FenceReason};
 use super::meeting::Meeting;
 use super::relation::{Relation, relation};
 use super::report::Report;
-use super::response::{Response, response};
+use super::response::{Disproof, Response, response};
 use super::types::{Finding, Local, ReportSource, Verdict};
 use super::{Survey, Suspicion};
 
@@ -68,9 +68,12 @@ impl Survey {
                 self.stop(reason, &meeting);
                 None
             }
-            Response::StopUnlessCopy { reason, original } => {
-                self.suspect(meeting.fence(reason), original, sender, local.now_ms);
-                Some(Finding::Forced)
+            Response::StopUnless(disproof, reason) => {
+                self.suspect(meeting.fence(reason), disproof, sender, local.now_ms);
+                Some(match disproof {
+                    Disproof::OriginalRuns(_) => Finding::Forced,
+                    Disproof::ClusterServes => Finding::Rival,
+                })
             }
         }
     }
@@ -101,11 +104,15 @@ impl Survey {
         sender.has_leader == Some(true) && is_unexpected
     }
 
-    /// Prepares a fence for a forced cluster that may come from a copy of the volume of `original`.
-    fn suspect(&mut self, fence: Fence, original: NodeId, sender: &Report, now_ms: u64) {
-        if !self.is_original_here(original, sender) {
-            let since_ms = self.forced.as_ref().map_or(now_ms, |known| known.since_ms);
-            self.forced = Some(Suspicion { original, fence, since_ms, latest_ms: now_ms });
+    /// Prepares the `fence`, unless its reason is disproved already.
+    fn suspect(&mut self, fence: Fence, disproof: Disproof, sender: &Report, now_ms: u64) {
+        let is_disproved = match disproof {
+            Disproof::OriginalRuns(original) => self.is_original_here(original, sender),
+            Disproof::ClusterServes => !self.peers.are_all_starting(),
+        };
+        if !is_disproved {
+            let since_ms = self.suspicion.as_ref().map_or(now_ms, |known| known.since_ms);
+            self.suspicion = Some(Suspicion { disproof, fence, since_ms, latest_ms: now_ms });
         }
     }
 

@@ -62,6 +62,7 @@ use clones::Clones;
 use lineage::LineageSource;
 use meeting::Meeting;
 use peers::Peers;
+use response::Disproof;
 use rivals::Rivals;
 use schedule::Schedule;
 
@@ -87,10 +88,9 @@ const SLOW_INTERVAL_MS: u64 = 5000;
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
 /// The time within which every running and reachable member sends at least one survey report.
 pub(crate) const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
-/// How long a member waits before it fences itself for a forced cluster that may come from a copied
-/// volume. The volume's real owner may just be restarting. If that owner answers in time, the
-/// member keeps running.
-const ORIGINAL_WAIT_MS: u64 = 5000;
+/// How long a member waits for a [`Disproof`] before it fences itself. The peer that can give it
+/// may just be restarting.
+const DISPROOF_WAIT_MS: u64 = 5000;
 
 /// The survey results of this process.
 #[derive(Debug)]
@@ -117,21 +117,17 @@ pub struct Survey {
     /// The address of a serving cluster that does not expect this member ([`Stall::LeftOut`]).
     left_out_at: Option<String>,
     rollback: Option<Rollback>,
-    /// The pending decision to fence this member because a new cluster was forced from this one. It
-    /// is set if the new cluster uses no member's address, and so might come from a copied volume.
-    forced: Option<Suspicion>,
+    suspicion: Option<Suspicion>,
     /// The founding time of the history that has superseded this member's history.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
 }
 
-/// A pending decision to fence this member because a forced cluster was found. The decision waits,
-/// because that cluster may come from a mere copy of a member's volume.
+/// A pending decision to fence this member for a forced or restored cluster. The decision waits,
+/// because that cluster may be a mere drill.
 #[derive(Debug)]
 struct Suspicion {
-    /// The id of the member that forced the new cluster. If that member still answers in this
-    /// cluster, the new cluster was made from a copy of its volume.
-    original: NodeId,
+    disproof: Disproof,
     fence: Fence,
     since_ms: u64,
     latest_ms: u64,
@@ -166,7 +162,7 @@ impl Survey {
             displaced_ms: None,
             left_out_at: None,
             rollback: None,
-            forced: None,
+            suspicion: None,
             superseded_by: None,
             verdict: None,
             settings,
@@ -257,8 +253,12 @@ impl Survey {
             self.led_ms = Some(*now_ms);
         }
         let peers = &self.peers;
-        self.forced.take_if(|Suspicion { original, latest_ms, .. }| {
-            peers.get(*original).is_some() || now_ms - *latest_ms > SETTLE_MS
+        self.suspicion.take_if(|Suspicion { disproof, latest_ms, .. }| {
+            let is_disproved = match *disproof {
+                Disproof::OriginalRuns(original) => peers.get(original).is_some(),
+                Disproof::ClusterServes => log.has_leader || !peers.are_all_starting(),
+            };
+            is_disproved || now_ms - *latest_ms > SETTLE_MS
         });
         if self.verdict.is_none() {
             self.verdict =
@@ -275,8 +275,8 @@ impl Survey {
         if let Some(leader) = log.contradicted_by {
             return Some(fence_by(FenceReason::Contradicted, leader, Newer::There, log));
         }
-        if let Some(forced) = &self.forced {
-            return (now_ms - forced.since_ms >= ORIGINAL_WAIT_MS).then(|| forced.fence.clone());
+        if let Some(Suspicion { fence, since_ms, .. }) = &self.suspicion {
+            return (now_ms - since_ms >= DISPROOF_WAIT_MS).then(|| fence.clone());
         }
         let rollback = self.rollback.as_ref().filter(|rollback| rollback.confirmed_ms.is_some())?;
         self.peers.can_rebuild(self.settings.id, log).then(|| rollback.fence.clone())

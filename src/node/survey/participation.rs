@@ -31,9 +31,9 @@ impl Survey {
         mutate!(FirstRoundSkipped => let has_asked = true);
         if self.verdict.is_some() {
             Participation::Stopped
-        } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.forced.is_some() {
+        } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.suspicion.is_some() {
             // Take no part until the first round of surveys has ended. Also wait while it is
-            // unclear whether a forced cluster has replaced this one.
+            // unclear whether another cluster has replaced this one.
             Participation::Waiting
         } else if let Some(Rollback { confirmed_ms, .. }) = self.rollback {
             // A member whose disk was rolled back waits for a rebuild, because it has also

@@ -135,8 +135,12 @@ impl Peers {
         let is_listening = now_ms < LISTEN_MS;
         mutate!(NewcomerUnheard => let is_listening = false);
         others.any(|id| is_listening || (now_ms < ASSEMBLY_MS && self.get(*id).is_none()))
-            && self.unsurveyed.is_empty()
-            && self.reports.values().all(|peer| peer.is_starting)
+            && self.are_all_starting()
+    }
+
+    /// Whether no answering peer has had a leader since its start.
+    pub(super) fn are_all_starting(&self) -> bool {
+        self.unsurveyed.is_empty() && self.reports.values().all(|peer| peer.is_starting)
     }
 
     /// The minimum last log entry that a candidate needs to get this member's vote. It applies

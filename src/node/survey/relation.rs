@@ -35,6 +35,8 @@ pub(super) enum Relation {
     Sibling,
     /// Most of this cluster's voters were restored into the sender's cluster.
     Restored,
+    /// Like `Restored`, but onto other machines. The sender still answers at its listed address.
+    RestoredElsewhere,
     /// The sender belongs to any other cluster.
     Unrelated,
 }
@@ -61,7 +63,13 @@ pub(super) fn relation(meeting: &Meeting, settings: &Settings) -> Relation {
         Relation::Successor | Relation::Sibling if own.was_founded_with(sender) => true,
         _ => meeting.is_compared(settings),
     };
-    if counts { shown } else { without_evidence(own, sender) }
+    match shown {
+        _ if counts => shown,
+        Relation::Restored if meeting.listed_address().is_some() && sender.id != own.id => {
+            Relation::RestoredElsewhere
+        }
+        _ => without_evidence(own, sender),
+    }
 }
 
 fn without_evidence(own: &Report, sender: &Report) -> Relation {

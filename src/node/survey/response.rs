@@ -22,16 +22,22 @@ pub(super) enum Response {
     Leave,
     /// Fence the directory.
     Stop(FenceReason),
-    /// Fence the directory, unless the forced member `original` still takes part in this cluster.
-    StopUnlessCopy {
-        reason: FenceReason,
-        original: NodeId,
-    },
+    /// Fence the directory after a wait, unless a peer disproves the reason meanwhile.
+    StopUnless(Disproof, FenceReason),
+}
+
+/// What shows that the sender's cluster does not replace this cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disproof {
+    /// The member that has forced the sender's cluster still takes part in this cluster.
+    OriginalRuns(NodeId),
+    /// A member of this cluster has had a leader since its start.
+    ClusterServes,
 }
 
 #[allow(clippy::match_same_arms, reason = "a table")]
 pub(super) fn response(relation: Relation, meeting: &Meeting) -> Response {
-    use Response::{Cooperate, Ignore, Leave, Log, Stop, StopUnlessCopy};
+    use Response::{Cooperate, Ignore, Leave, Log, Stop, StopUnless};
     let Meeting { own, sender, .. } = *meeting;
     // A member without client data has nothing to lose, so it is rebuilt instead of exiting.
     let or_emptied = |reason| if own.is_unused { Emptied } else { reason };
@@ -54,7 +60,9 @@ pub(super) fn response(relation: Relation, meeting: &Meeting) -> Response {
 
         Relation::Successor if !is_forced_by_removed_member(sender, own) => {
             match possible_original(own, sender) {
-                Some(original) => StopUnlessCopy { reason: or_emptied(ClusterLeft), original },
+                Some(original) => {
+                    StopUnless(Disproof::OriginalRuns(original), or_emptied(ClusterLeft))
+                }
                 None => Stop(or_emptied(ClusterLeft)),
             }
         }
@@ -67,10 +75,16 @@ pub(super) fn response(relation: Relation, meeting: &Meeting) -> Response {
             Stop(or_emptied(ClusterLeft))
         }
         Relation::Restored if sender.has_quorum() => Stop(or_emptied(Replaced)),
+        // Old machines that boot serve nothing. A serving quorum goes on, because a drill that
+        // reuses one dead member's address looks the same.
+        Relation::RestoredElsewhere if sender.has_quorum() && own.is_starting => {
+            StopUnless(Disproof::ClusterServes, or_emptied(Replaced))
+        }
         Relation::Successor
         | Relation::Predecessor
         | Relation::Sibling
         | Relation::Restored
+        | Relation::RestoredElsewhere
         | Relation::Unrelated => Log(Finding::Stranger),
     }
 }

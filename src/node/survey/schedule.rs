@@ -141,7 +141,7 @@ impl Survey {
     /// change.
     pub(super) fn update_schedule(&mut self, local: &Local) {
         let Local { now_ms, log, .. } = local;
-        let is_settled = log.has_leader && self.rollback.is_none() && self.forced.is_none();
+        let is_settled = log.has_leader && self.rollback.is_none() && self.suspicion.is_none();
         let own = is_settled.then(|| self.report(local).outline());
         let schedule = &mut self.schedule;
         let has_changed = !is_settled || own != schedule.own;
