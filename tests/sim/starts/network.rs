@@ -5,7 +5,7 @@ use raft_node::node::survey::{Due, Finding, Report, ReportSource};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Body, Message, NodeId};
 
-use super::machine::process::{LATEST, Reporter, TICK_MS};
+use super::machine::process::{LATEST, Process, Reporter, TICK_MS};
 use super::store::{self, SOUND};
 use super::world::World;
 
@@ -130,7 +130,11 @@ impl World {
     /// Makes host `at` survey the addresses that are due. With `is_farewell`, the host is about to
     /// stop, and surveys all addresses.
     pub(super) fn survey(&mut self, at: usize, is_farewell: bool) {
-        let (now, process) = (self.now, self.process(at));
+        let (now, Process { hanging, survey, .. }) = (self.now, self.process_mut(at));
+        for (address, _) in hanging.extract_if(.., |_, timeout| *timeout <= now) {
+            survey.on_silence(&address);
+        }
+        let process = self.process(at);
         let log = process.engine.view(LATEST);
         let first_tick = process.began + self.first_survey_ticks;
         let now_ms = (now - process.began) * TICK_MS;
@@ -153,6 +157,16 @@ impl World {
                     self.check_meeting(at, to, !request.targets.is_empty());
                 }
                 Some(_) => self.process_mut(at).survey.on_unsupported(&address),
+                None if self
+                    .hosts
+                    .iter()
+                    .any(|host| host.drops_packets && host.listens == address) =>
+                {
+                    // The call fails at the timeout of its dial, or at that of its response.
+                    let hang_ms =
+                        self.process(at).settings.hanging_call_ms / self.rng.pick(&[1, 2]);
+                    self.process_mut(at).hanging.insert(address.clone(), now + hang_ms / TICK_MS);
+                }
                 None => match self.survey_start(at, &address, &request) {
                     Some((to, response)) => {
                         self.receive(at, to, ReportSource::Asked(&address), &response);

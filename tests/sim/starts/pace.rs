@@ -5,7 +5,8 @@
 //!    interval.
 //! 9. If the report at an address has changed, the address is surveyed within two fast intervals.
 //!
-//! Neither invariant applies when a member that has a leader surveys a replica.
+//! Neither invariant applies when a member that has a leader surveys a replica, or while a survey
+//! hangs.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{LogView, SURVEY_INTERVAL_MS};
@@ -40,7 +41,8 @@ impl World {
             let is_there = |id| log.peers.get(&id) == Some(&address);
             let is_excused = log.has_leader && log.config.replicas().any(is_there);
             let is_recent = now < self.process(at).surveys[&address].tick + INTERVAL_TICKS;
-            if is_excused || is_recent || self.reach(at, &address) == Some(at) {
+            let is_hanging = self.process(at).hanging.contains_key(&address);
+            if is_excused || is_recent || is_hanging || self.reach(at, &address) == Some(at) {
                 continue;
             }
             let present = self.occupant(at, &address);

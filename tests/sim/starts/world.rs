@@ -2,6 +2,7 @@
 //! member that is ready.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use libtest_mimic::Failed;
@@ -57,6 +58,10 @@ pub struct Host {
     pub(super) is_new_to_etcd: bool,
     /// Whether the host runs on a copy of another host's volume, for a drill or by mistake.
     pub is_copy: bool,
+    /// Whether a call to the host's address hangs, as when its machine is off.
+    pub drops_packets: bool,
+    /// How far the host's clock is ahead.
+    pub clock_lead: Duration,
     pub sync_ticks: u64,
     /// The tick at which this host first learned of each cluster history (a sequence of writes).
     /// The key is the history's first write.
@@ -181,6 +186,8 @@ impl World {
             is_new_to_etcd: false,
             is_copy: false,
             is_wanted: true,
+            drops_packets: false,
+            clock_lead: Duration::ZERO,
             sync_ticks: 0,
             heard: BTreeMap::new(),
             next_start: 0,

@@ -96,6 +96,7 @@ impl World {
             Err(why) => return self.ledger.violate(format!("host {at}: {why}")),
         };
         life.link.borrow_mut().now = BEGINNING + Duration::from_millis(self.now * TICK_MS);
+        life.link.borrow_mut().clock_lead = self.hosts[at].clock_lead;
         for _ in 0..CALLS_MAX {
             let poll = || life.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             match self.risk_power_cut(at, poll) {

@@ -38,6 +38,7 @@ type Call = Box<dyn FnOnce(&mut World)>;
 #[derive(Default)]
 pub struct Link {
     pub now: Duration,
+    pub clock_lead: Duration,
     pub calls: Vec<Call>,
     pub shown: Option<Shown>,
     pub callers: BTreeMap<String, Report>,
@@ -122,11 +123,11 @@ impl Platform for SimPlatform {
     }
 
     fn unix_time(&self) -> Duration {
-        self.link.borrow().now
+        self.uptime() + self.link.borrow().clock_lead
     }
 
     fn uptime(&self) -> Duration {
-        self.unix_time()
+        self.link.borrow().now
     }
 
     async fn sleep(&mut self, time: Duration) {
@@ -174,11 +175,12 @@ impl Platform for SimPlatform {
         request: JoinRequest,
         token: AddressToken,
     ) -> Result<JoinReply, Declined> {
+        let shown = self.link.borrow().shown.clone();
+        assert_eq!(shown, Some(Shown::Applicant(token)), "an applicant serves its peer port");
         let is_replica = *applicant == Applicant::Replica;
         let join_target = join_target.clone();
-        let reply = self
-            .call(move |world, at| world.admit(at, &join_target, &request, is_replica, token))
-            .await;
+        let reply =
+            self.call(move |world, at| world.admit(at, &join_target, &request, is_replica)).await;
         reply.map_err(|why| Declined { why, text: format!("{why:?}") })
     }
 }

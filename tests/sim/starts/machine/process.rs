@@ -61,6 +61,8 @@ pub struct Process {
     pub settings: Settings,
     /// The latest survey of each address.
     pub surveys: BTreeMap<String, Surveyed>,
+    /// The addresses whose survey hangs, each with the tick of its timeout.
+    pub hanging: BTreeMap<String, u64>,
     pub snapshots: SnapshotStore<SimDisk>,
     wal: Wal<SimDisk>,
     syncs: VecDeque<(u64, PersistSeq)>,
@@ -124,6 +126,7 @@ impl Process {
             participation: Participation::Waiting,
             table: PeerTable::default(),
             surveys: BTreeMap::new(),
+            hanging: BTreeMap::new(),
             syncs: VecDeque::new(),
             commands: store::writes_in(&machine),
             applied: SnapshotMeta { last: applied, config: replayed.config },

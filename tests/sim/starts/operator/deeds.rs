@@ -51,17 +51,27 @@ enum Deed {
     Revert,
     MoveClaims,
     CopyClaims,
+    CopySettings,
+    LeaveRestoreSet,
+    RestoreWithFastClock,
+    ReinstallFirstMember,
 }
 
 use Deed::{
-    Add, ChangeAddresses, CopyClaims, Damage, ForceElsewhere, GrowByPeers, Idle, LoseDisks,
-    LoseMachine, LoseSite, Migrate, MoveClaims, RebuildOldest, Remove, RemoveFromEtcd, Replace,
-    Restart, Restore, RestoreOne, ReturnMachines, Revert, RollBackAll, RollBackOne, RunEtcdsImage,
+    Add, ChangeAddresses, CopyClaims, CopySettings, Damage, ForceElsewhere, GrowByPeers, Idle,
+    LeaveRestoreSet, LoseDisks, LoseMachine, LoseSite, Migrate, MoveClaims, RebuildOldest,
+    ReinstallFirstMember, Remove, RemoveFromEtcd, Replace, Restart, Restore, RestoreOne,
+    RestoreWithFastClock, ReturnMachines, Revert, RollBackAll, RollBackOne, RunEtcdsImage,
     SaveBackup, Stop, TakeSnapshots,
 };
 
 impl Operator {
     fn choose_deed(&mut self) -> Deed {
+        if self.is_careless_with_settings && self.world.rng.one_in(2) {
+            let mistakes =
+                [CopySettings, LeaveRestoreSet, RestoreWithFastClock, ReinstallFirstMember];
+            return self.world.rng.pick(&mistakes);
+        }
         let (voter, replica) = (Add { is_replica: false }, Add { is_replica: true });
         let special: &[Deed] = match self.deployment {
             Deployment::Variables => &[
@@ -174,7 +184,12 @@ impl Operator {
             Revert if !self.world.ledger.may_diverge || self.is_whole() => self.revert(&some)?,
             MoveClaims => self.move_claims(),
             CopyClaims => self.copy_claims()?,
-            LoseMachine | Damage | Revert | Replace | Restore | RestoreOne | RollBackOne
+            CopySettings if self.is_healthy() => self.copy_settings(host)?,
+            LeaveRestoreSet if self.is_healthy() => self.leave_restore_set(&some)?,
+            RestoreWithFastClock if self.is_healthy() => self.restore_with_fast_clock(host)?,
+            ReinstallFirstMember if self.is_healthy() => self.reinstall_first_member()?,
+            CopySettings | LeaveRestoreSet | RestoreWithFastClock | ReinstallFirstMember
+            | LoseMachine | Damage | Revert | Replace | Restore | RestoreOne | RollBackOne
             | RollBackAll | ChangeAddresses => {}
         }
         Ok(())
@@ -255,7 +270,9 @@ impl Operator {
 
     pub(super) fn add(&mut self, is_replica: bool) -> Result<(), Failed> {
         let hosts = self.hosts();
-        if !self.is_healthy() || self.world.hosts.iter().any(|host| host.is_copy) {
+        // Pod `n` must be host `n - 1`, so no pod is added after a copy.
+        let has_copies = self.world.hosts.iter().any(|host| host.is_copy);
+        if !self.is_healthy() || (self.is_set_of_pods() && has_copies) {
             return Ok(());
         }
         if self.is_set_of_pods() {

@@ -33,6 +33,8 @@ pub(super) struct Notes {
     /// Overrides the revision bump that the manual recommends.
     pub bump: Option<Bump>,
     pub backup: u64,
+    /// Whether the operator leaves the variables of a restore set.
+    pub keeps_restore: bool,
     /// The hosts that had `RAFT_BOOTSTRAP=never`.
     pub forbade_bootstrap: Vec<usize>,
 }
@@ -191,7 +193,7 @@ impl Operator {
         }
     }
 
-    fn is_initial(&self, at: usize) -> bool {
+    pub(super) fn is_initial(&self, at: usize) -> bool {
         self.is_set_of_pods() || !self.world.hosts[at].env.peers.is_empty()
     }
 }
@@ -343,7 +345,7 @@ fn unset_restore(operator: &mut Operator, notes: &mut Notes) -> Outcome {
         notes.hosts.iter().all(|at| !operator.is_initial(*at) || operator.world.is_ready(*at))
     };
     operator.watch(5000, are_ready)?;
-    if are_ready(operator) {
+    if are_ready(operator) && !notes.keeps_restore {
         notes.reached.iter().for_each(|at| operator.unset_restore(*at));
         for at in &notes.forbade_bootstrap {
             operator.world.hosts[*at].env.formation = Some(Formation::Never);

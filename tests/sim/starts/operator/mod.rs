@@ -1,6 +1,6 @@
 //! A simulated operator who performs routine operations at random, and then follows the remedy in
 //! each error message literally. [`manual`] has the documented procedures. The invariants are in
-//! [`ledger`](super::ledger) and [`splits`](super::splits).
+//! [`ledger`](super::ledger), [`splits`](super::splits) and [`mistakes`].
 //!
 //! `OPERATOR_SEEDS=FIRST..END` selects the seeds. A run with a single seed prints its events.
 
@@ -8,6 +8,7 @@ mod deeds;
 mod disasters;
 mod knowledge;
 mod manual;
+mod mistakes;
 mod obey;
 mod power_cuts;
 
@@ -34,6 +35,8 @@ pub use power_cuts::start_survives_a_power_cut_at_every_operation;
 
 /// The number of seeds in a full run.
 const SEEDS: u64 = 600;
+/// The number of seeds within which a mutant must be found. The search ends at the first finding.
+const MUTANT_SEEDS: u64 = 3000;
 /// A run fails if the recovery needs more remedies than this.
 const REMEDIES_MAX: usize = 20;
 /// How long the operator waits for the cluster to recover before reading the logs. This exceeds
@@ -66,6 +69,8 @@ struct Operator {
     snapshots: BTreeMap<usize, Volume>,
     /// Whether the operator follows procedures without mistakes.
     is_careful: bool,
+    /// Whether half of the operator's deeds are [`mistakes`].
+    is_careless_with_settings: bool,
     /// The hosts' settings from before a configuration mistake that is not yet corrected.
     before_mistake: Vec<(usize, Env)>,
     /// The hosts that were mistakenly started as additional initial members.
@@ -115,10 +120,16 @@ pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Fai
         (Mutant::RestoredMinorityStops, ": 1: "),
         (Mutant::RivalUnreported, ": 5: "),
         (Mutant::LiveMemberReplaced, ": 6: "),
+        (Mutant::ClaimedAddressTrusted, "lands in another deployment"),
+        (Mutant::DamagedLogCleared, ": 11: "),
+        (Mutant::SecondRestoreUnreported, ": 12: "),
+        (Mutant::HangingCallsUnheard, ": 13: "),
+        (Mutant::FastClockFollowed, "goes back"),
     ] {
         testpoints::set_mutant(Some(mutant));
-        let found =
-            seeds().filter_map(|seed| failure(seed, false)).find(|why| why.contains(expected));
+        let found = (0..MUTANT_SEEDS)
+            .filter_map(|seed| failure(seed, false))
+            .find(|why| why.contains(expected));
         testpoints::set_mutant(None);
         eprintln!("{mutant:?}: {:.90}", found.as_deref().unwrap_or("survives"));
         survivors.extend(found.is_none().then_some(mutant));
@@ -128,7 +139,7 @@ pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Fai
 
 /// Runs seeds until one fails. The mutant runner uses this to detect mutants.
 pub fn first_failure() -> Result<(), Failed> {
-    (0..SEEDS).find_map(|seed| failure(seed, false)).map_or(Ok(()), |why| Err(why.into()))
+    (0..MUTANT_SEEDS).find_map(|seed| failure(seed, false)).map_or(Ok(()), |why| Err(why.into()))
 }
 
 impl Operator {
@@ -137,8 +148,12 @@ impl Operator {
         let mut rng = Rng::new(seed, 1);
         let installation =
             rng.pick(&[Variables, Variables, Variables, Flags, Etcd, Pods, EtcdPods]);
-        let mut operator =
-            Self::install(seed, installation, rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]), is_traced)?;
+        // Two of the mistakes with settings need a cluster that began with one member.
+        let is_careless = seed.is_multiple_of(4);
+        let sizes: &[usize] =
+            if is_careless { &[1, 1, 2, 3, 3, 5] } else { &[1, 2, 3, 3, 3, 3, 3, 5] };
+        let mut operator = Self::install(seed, installation, rng.pick(sizes), is_traced)?;
+        operator.is_careless_with_settings = is_careless;
         if installation == Variables && rng.one_in(2) {
             // Set `RAFT_BOOTSTRAP=never` once the cluster has formed, as docs/production.md
             // advises.
@@ -182,6 +197,7 @@ impl Operator {
             world,
             deployment,
             is_careful: false,
+            is_careless_with_settings: false,
             gone: BTreeSet::new(),
             away: BTreeSet::new(),
             snapshots: BTreeMap::new(),

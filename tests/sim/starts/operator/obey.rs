@@ -1,11 +1,13 @@
 //! Carries out the remedies in error messages. The operator takes the first choice whose condition
 //! holds and whose actions would have an effect.
 
+use std::time::Duration;
+
 use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
 use raft_node::raft::{Change, NodeId};
 use raft_node::start::cause::Cause;
-use raft_node::start::remedy::{Action, Party, Variable};
+use raft_node::start::remedy::{Action, Correction, Party, Variable};
 
 use crate::starts::machine::env::{Bump, Deployment};
 use crate::starts::machine::volume::{DATA_DIR, ETCD_FILES, MARKER};
@@ -108,6 +110,10 @@ impl Operator {
                 }
             }
             Action::AddMember => self.add_member(at),
+            Action::Correct(Correction::CopiedSettings) => self.retire(at),
+            Action::SetClocks => {
+                self.world.hosts.iter_mut().for_each(|host| host.clock_lead = Duration::ZERO);
+            }
             Action::Correct(_) => self.undo_mistakes(),
             Action::StartAgain => self.restart(at),
             other => self.act_elsewhere(at, other)?,
