@@ -5,7 +5,8 @@
 //! on each [`machine`]. It lets histories diverge, and checks the outcome when their members meet.
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one scenario
-//! for each rule. [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
+//! for each rule, and [`meetings`] for each row of the manual's table.
+//! [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
 //! covers the lifecycle of a `StatefulSet`. The simulated [`operator`] mixes all of these at
 //! random, with [`etcd`] on the same volumes, and then follows the remedies in the members' error
 //! messages. It follows the numbered steps for a lost majority, volume snapshots, a restore, a
@@ -26,6 +27,7 @@ mod etcd;
 mod ledger;
 pub mod lineage;
 mod machine;
+mod meetings;
 mod network;
 pub mod operator;
 pub mod outsiders;
@@ -65,6 +67,7 @@ const SHORT: &[NamedTest] = &trials![
     scenarios::cloned_member_is_fenced_when_it_contacts_the_original,
     scenarios::cloned_member_is_fenced_even_when_it_cannot_reach_the_original,
     scenarios::an_outdated_clone_does_not_replace_the_original,
+    scenarios::restore_clears_a_fenced_directory_only_if_its_log_has_no_write,
     scenarios::members_with_slow_disks_elect_a_stable_leader,
     outsiders::other_cluster_reusing_a_removed_members_address_fences_nobody,
     outsiders::replacement_member_rejoins_the_right_cluster_after_losing_its_disk,
@@ -112,6 +115,7 @@ const SHORT: &[NamedTest] = &trials![
     declared_size::removed_pod_rejoins_when_the_scale_down_is_undone,
     random::damage_to_a_minority_of_data_directories_loses_no_write,
     random::diverged_histories_never_both_serve_after_contact,
+    meetings::members_stop_as_the_table_in_the_manual_says,
     operator::simulated_procedures_have_as_many_steps_as_the_manual,
     operator::start_survives_a_power_cut_at_every_operation,
     operator::following_the_advice_in_error_messages_recovers_one_cluster,

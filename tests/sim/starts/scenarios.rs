@@ -2,8 +2,9 @@
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{Finding, Formation};
-use raft_node::storage::FenceReason;
+use raft_node::storage::{Fence, FenceReason, Newer, Reporter};
 
+use super::machine::env::Bump;
 use super::random::{assert_nothing_lost, assert_one_history, assert_recovers, with_seeds};
 use super::world::World;
 
@@ -208,7 +209,7 @@ pub fn a_rolled_back_follower_is_reported_and_rebuilt() -> Result<(), Failed> {
 /// Creates two histories. Two members acknowledge writes; then one dies, and the other is rolled
 /// back and continues with the third member. With `in_one_term`, both histories continue in the
 /// same term. Returns the dead host, which has the lost writes.
-fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Failed> {
+pub(super) fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Failed> {
     let [keeper, rolled_back, absent] = roles(world)?;
     let copy = world.copy(rolled_back);
     world.kill(absent);
@@ -310,4 +311,33 @@ pub fn members_with_slow_disks_elect_a_stable_leader() -> Result<(), Failed> {
         }
         Ok(())
     })
+}
+
+/// An operator puts the old files back into a directory that was fenced while it was empty. Member
+/// 2, on whose report the fence rests, waits to restore a backup.
+pub fn restore_clears_a_fenced_directory_only_if_its_log_has_no_write() -> Result<(), Failed> {
+    for has_writes in [true, false] {
+        let mut world = World::new(0, 3);
+        world.is_writing = has_writes;
+        world.run_ms(3000);
+        (0..3).for_each(|at| world.kill(at));
+        let (id, address) = (world.hosts[1].id, world.hosts[1].listens.clone());
+        let reporter = Some(Reporter { id, address, newer: Newer::There });
+        let fence = Fence { reason: FenceReason::Emptied, contacts: Vec::new(), reporter };
+        fence.write(&world.hosts[0].volume.disk())?;
+        let held = world.held(0);
+        for host in &mut world.hosts {
+            (host.env.restore, host.env.bump) = (Some(1), Bump::Auto);
+        }
+        world.wipe(1);
+        world.start(0);
+        world.run_ms(5000);
+        if has_writes {
+            assert_fenced(&world, &[0], FenceReason::Superseded)?;
+            ensure(!held.is_empty() && world.held(0) == held, "the log was cleared")?;
+        } else {
+            ensure(world.ready() == [0, 1], "the restore has not finished")?;
+        }
+    }
+    Ok(())
 }
