@@ -87,6 +87,14 @@ impl Member {
         member
     }
 
+    /// Another machine with this member's settings and its files below `root`. It listens at its
+    /// own ports, and still advertises this member's peer address.
+    pub fn with_copied_settings(&self, root: &Path) -> Self {
+        let mut copy = Self::new(self.id, root, self.env.clone());
+        copy.set("RAFT_PEER_ADVERTISE", &self.peer_addr);
+        copy
+    }
+
     /// Sets a variable for the next start.
     pub fn set(&mut self, name: &str, value: &str) {
         self.unset(name);

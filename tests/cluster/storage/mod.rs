@@ -3,6 +3,7 @@
 
 mod archive;
 mod backups;
+mod copied_settings;
 pub(crate) mod corruption;
 pub mod disks;
 pub mod histories;

@@ -1,6 +1,7 @@
 //! Tests the upgrade from the previous release, and the downgrade to it. The previous release is
 //! the last row of `.ci/releases`.
 
+mod applicants;
 mod forced;
 mod scenarios;
 
@@ -39,6 +40,12 @@ async fn this_and_the_previous_release_read_each_others_log_segments() {
 #[ignore = "needs the previous release"]
 async fn emptied_members_are_rebuilt_when_some_members_run_the_previous_release() {
     scenarios::emptied_members_are_rebuilt(previous_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous release"]
+async fn applicant_of_the_previous_release_is_rebuilt_unless_it_is_a_copy() {
+    applicants::member_is_rebuilt_and_its_copy_is_refused(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
