@@ -60,7 +60,6 @@ ROWS = [
     Row("docs/security.md", stage="hosts"),
     Row("docs/sites.md", stage="hosts"),
     Row("docs/tutorial.md", stage="game-day"),
-    Row("docs/verification.md", "just sim", excuse="needs a seed that fails"),
     Row("deploy/README.md", "kubectl apply", excuse=REGISTRY),
     Row("deploy/README.md", "docker build", excuse="would replace the image of the other stages"),
     Row("deploy/README.md", stage="engines"),
