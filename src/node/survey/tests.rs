@@ -385,3 +385,21 @@ fn restoring_process_stops_an_unused_cluster_only_from_its_listed_address() {
         }
     }
 }
+
+#[test]
+fn restored_cluster_stops_a_member_with_data_only_from_a_listed_address() {
+    let restored = Report {
+        cluster_id: 8,
+        leads: true,
+        targets: [id(1)].into(),
+        ..report(2, 200, [0, 22, 23])
+    };
+    for (from, is_stopped) in
+        [(ReportSource::Called, false), (ReportSource::Asked("node2:5001"), true)]
+    {
+        let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
+        local.log.peers = local.log.members.clone();
+        survey.on_report(&local, from, &restored);
+        assert_eq!(survey.verdict().is_some(), is_stopped, "{from:?}");
+    }
+}
