@@ -13,19 +13,13 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import machines
+import recovery
 from machines import Machine
-from pages import ROOT, block, record
+from pages import ROOT, block
 
 PRODUCTION = "docs/production.md"
 SECURITY = "docs/security.md"
 NODE_FOLDER, ETCD_FOLDER = map(Path, sys.argv[1:])
-
-
-def assert_all_hosts_have_greeting(workstation: Machine, hosts: list[Machine]) -> None:
-    for host in hosts:
-        endpoint = f"ETCDCTL_ENDPOINTS=https://10.0.0.{host.number}:2379"
-        output = workstation.retry(f"{endpoint} etcdctl get greeting")
-        assert output.endswith("greeting\nhello\n"), output
 
 
 def production_cluster_starts(workstation: Machine, hosts: list[Machine]) -> None:
@@ -41,7 +35,7 @@ def production_cluster_starts(workstation: Machine, hosts: list[Machine]) -> Non
         host.run(*block(PRODUCTION, "RAFT_BOOTSTRAP=never"))
         host.run("sudo grep -x RAFT_BOOTSTRAP=never /etc/raft-node.env")
         host.retry("sudo raft-node doctor")
-    assert_all_hosts_have_greeting(workstation, hosts)
+    recovery.assert_greeting(workstation, hosts)
 
 
 def renewed_certificates_load_without_restart(workstation: Machine, hosts: list[Machine]) -> None:
@@ -58,31 +52,11 @@ def renewed_certificates_load_without_restart(workstation: Machine, hosts: list[
         workstation.retry(f"openssl s_client 10.0.0.{host.number}:2379 | {serial} | grep {issued}")
 
 
-def lost_disk_is_rebuilt(workstation: Machine, hosts: list[Machine]) -> None:
-    hosts[0].run(*block("docs/recovery.md", "systemctl stop"))
-    assert_all_hosts_have_greeting(workstation, hosts)
-
-
-def backup_is_restored(workstation: Machine, hosts: list[Machine]) -> None:
-    workstation.run("ETCDCTL_ENDPOINTS=https://10.0.0.2:2379 etcdctl snapshot save saved.db")
-    workstation.retry("etcdctl put greeting later")
-    settings = block("docs/backup.md", "RAFT_RESTORE=")
-    stop, wipe, start = block("docs/recovery.md", "systemctl stop")
-    for host in hosts:
-        workstation.run(f"scp saved.db node{host.number}:")
-        host.run(stop, wipe, "sudo install -D -m 644 saved.db /backup/saved.db")
-        for setting in [*settings, "RAFT_BOOTSTRAP=majority"]:
-            host.run(f"echo {setting} | sudo tee --append /etc/raft-node.env")
-    for host in hosts:
-        host.run(start)
-    assert_all_hosts_have_greeting(workstation, hosts)
-    record(*settings)
-    for host in hosts:
-        host.run(stop)
+def backup_restores_into_etcd_and_etcd_is_replaced(
+    workstation: Machine, hosts: list[Machine]
+) -> None:
+    recovery.run_on_all(hosts, recovery.STOP)
     workstation.exports.clear()
-
-
-def backup_restores_into_etcd_and_etcd_is_replaced(workstation: Machine, _: list[Machine]) -> None:
     flags = "--data-dir /home/admin/default.etcd"
     workstation.run(f"etcdutl snapshot restore saved.db {flags}")
     workstation.run(f"sudo systemd-run --unit=etcd --uid=admin etcd {flags}")
@@ -141,8 +115,14 @@ def client_and_browser_certificates_are_accepted(workstation: Machine, _: list[M
 STEPS = [
     production_cluster_starts,
     renewed_certificates_load_without_restart,
-    lost_disk_is_rebuilt,
-    backup_is_restored,
+    recovery.lost_disk_is_rebuilt,
+    recovery.younger_of_two_histories_is_kept,
+    recovery.survivor_is_forced_and_old_machine_rejoins,
+    recovery.volumes_of_all_members_are_rolled_back,
+    recovery.volume_of_one_member_is_rolled_back,
+    recovery.backup_is_restored_and_old_machine_rejoins,
+    recovery.second_cluster_is_given_up,
+    recovery.restore_is_rehearsed_beside_the_cluster,
     backup_restores_into_etcd_and_etcd_is_replaced,
     voter_and_replica_join,
     json_gateway_and_logins_work,

@@ -1,0 +1,187 @@
+"""The procedures of docs/recovery.md and docs/backup.md, on the cluster of docs/production.md.
+
+Each step begins and ends with three ready members, whose key `greeting` has the value `hello`.
+"""
+
+import re
+
+from machines import Machine
+from pages import block, record
+
+RECOVERY = "docs/recovery.md"
+BACKUP = "docs/backup.md"
+SETTINGS = "/etc/raft-node.env"
+DATA = "/var/lib/raft-node"
+STOP, EMPTY, START = block(RECOVERY, "systemctl stop")
+RESTORE = block(BACKUP, "RAFT_RESTORE=/")
+
+
+def etcdctl(host: Machine, arguments: str) -> str:
+    return f"ETCDCTL_ENDPOINTS=https://10.0.0.{host.number}:2379 etcdctl {arguments}"
+
+
+def assert_greeting(workstation: Machine, hosts: list[Machine], value: str = "hello") -> None:
+    """Waits for each member's readiness first, because an unready member forwards the read."""
+    for host in hosts:
+        workstation.retry(f"curl --fail --silent http://10.0.0.{host.number}:2381/readyz")
+        output = workstation.retry(etcdctl(host, "get greeting"))
+        assert output.endswith(f"greeting\n{value}\n"), output
+
+
+def run_on_all(hosts: list[Machine], command: str) -> None:
+    for host in hosts:
+        host.run(command)
+
+
+def configure(hosts: list[Machine], *settings: str) -> None:
+    """Sets each `NAME=value`, and unsets each bare `NAME`."""
+    for setting in settings:
+        run_on_all(hosts, f"sudo sed -i '/^{setting.split('=')[0]}=/d' {SETTINGS}")
+        if "=" in setting:
+            run_on_all(hosts, f"echo {setting} | sudo tee --append {SETTINGS}")
+
+
+def copy_data(host: Machine) -> str:
+    return host.run(*block(RECOVERY, f"cp -r {DATA}/.")).strip()
+
+
+def move_data_away(host: Machine) -> str:
+    kept = host.run(STOP, *block(RECOVERY, "-exec mv")).strip()
+    assert host.run(f"sudo ls -A {DATA}/") == ""
+    return kept
+
+
+def put_data_back(host: Machine, kept: str) -> None:
+    move_data_away(host)
+    host.run(f"kept={kept}", *block(RECOVERY, "--reference"))
+
+
+def last_entry(host: Machine, directory: str) -> str:
+    return host.run(f"sudo raft-node inspect {directory} | grep 'last entry'")
+
+
+def assert_stops(host: Machine, fence: str) -> None:
+    host.retry(f"sudo grep -x {fence} {DATA}/fence")
+    host.retry("systemctl show --property=ExecMainStatus raft-node | grep -x ExecMainStatus=74")
+
+
+def lost_disk_is_rebuilt(workstation: Machine, hosts: list[Machine]) -> None:
+    assert hosts[0].run(f"readlink {DATA}") == "private/raft-node\n"
+    hosts[0].run(STOP, EMPTY, START)
+    assert_greeting(workstation, hosts)
+
+
+def younger_of_two_histories_is_kept(workstation: Machine, hosts: list[Machine]) -> None:
+    *emptied, old = hosts
+    old.run(STOP)
+    for host in emptied:
+        move_data_away(host)
+    configure(emptied, "RAFT_BOOTSTRAP=majority")
+    run_on_all(emptied, START)
+    workstation.retry(etcdctl(emptied[0], "put greeting younger"))
+    configure(emptied, "RAFT_BOOTSTRAP=never")
+    old.run(START)
+    for host in emptied:
+        assert_stops(host, "superseded")
+    move_data_away(old)
+    run_on_all(emptied, f"{STOP} && sudo rm {DATA}/fence")
+    run_on_all(hosts, START)
+    assert_greeting(workstation, hosts, "younger")
+    workstation.retry("etcdctl put greeting hello")
+
+
+def survivor_is_forced_and_old_machine_rejoins(workstation: Machine, hosts: list[Machine]) -> None:
+    chosen, other, lost = hosts
+    run_on_all(hosts, STOP)
+    copy = copy_data(other)
+    entry = last_entry(other, DATA)
+    configure([chosen], "RAFT_FORCE_NEW_CLUSTER=true")
+    chosen.run(START)
+    log = chosen.retry("sudo journalctl -u raft-node | grep -E 'CLUSTER=[0-9]+@'")
+    code = re.findall(r"\d+@[0-9a-f-]+", log)[-1]
+    configure([chosen, other], f"RAFT_FORCE_NEW_CLUSTER={code}")
+    chosen.run(STOP, START)
+    assert_greeting(workstation, [chosen])
+    other.run(STOP, EMPTY, START)
+    assert_greeting(workstation, [other])
+    assert last_entry(other, copy) == entry, "the copy is independent of the emptied directory"
+
+    lost.run(START)
+    assert_stops(lost, "cluster-left")
+    move_data_away(lost)
+    lost.run(START)
+    assert_greeting(workstation, hosts)
+    chosen.retry("sudo raft-node doctor")
+    configure(hosts, "RAFT_FORCE_NEW_CLUSTER")
+
+
+def volumes_of_all_members_are_rolled_back(workstation: Machine, hosts: list[Machine]) -> None:
+    run_on_all(hosts, STOP)
+    volumes = [copy_data(host) for host in hosts]
+    run_on_all(hosts, START)
+    workstation.retry("etcdctl put greeting later")
+    run_on_all(hosts, STOP)
+    for host, volume in zip(hosts, volumes, strict=True):
+        put_data_back(host, volume)
+    run_on_all(hosts, START)
+    assert_greeting(workstation, hosts)
+
+
+def volume_of_one_member_is_rolled_back(workstation: Machine, hosts: list[Machine]) -> None:
+    host = hosts[2]
+    host.run(STOP)
+    volume = copy_data(host)
+    host.run(START)
+    workstation.retry(etcdctl(host, "put greeting later"))
+    put_data_back(host, volume)
+    host.run(START)
+    assert_greeting(workstation, hosts, "later")
+    workstation.retry("etcdctl put greeting hello")
+
+
+def backup_is_restored_and_old_machine_rejoins(workstation: Machine, hosts: list[Machine]) -> None:
+    *restored, old = hosts
+    workstation.retry(etcdctl(hosts[1], "snapshot save saved.db"))
+    workstation.retry("etcdctl put greeting later")
+    old.run(STOP)
+    for host in restored:
+        move_data_away(host)
+    for host in hosts:
+        workstation.run(f"scp saved.db node{host.number}:")
+        host.run("sudo install -D -m 644 saved.db /backup/saved.db")
+    configure(restored, *RESTORE, "RAFT_BOOTSTRAP=majority")
+    run_on_all(restored, START)
+    assert_greeting(workstation, restored)
+    record(*RESTORE)
+    configure(restored, "RAFT_RESTORE", "RAFT_RESTORE_BUMP_REVISION", "RAFT_BOOTSTRAP=never")
+
+    old.run(START)
+    assert_stops(old, "replaced")
+    move_data_away(old)
+    old.run(START)
+    assert_greeting(workstation, hosts)
+    old.retry("sudo raft-node doctor")
+
+
+def second_cluster_is_given_up(workstation: Machine, hosts: list[Machine]) -> None:
+    kept, _, host = hosts
+    move_data_away(host)
+    configure([host], *RESTORE, "RAFT_BOOTSTRAP=majority", "RAFT_PEERS=3=10.0.0.3:5001")
+    host.run(START)
+    kept.retry("! sudo raft-node doctor > advice", "grep 'A second cluster' advice")
+    move_data_away(host)
+    configure([host], "RAFT_PEERS", "RAFT_JOIN=10.0.0.1:5001")
+    configure([host], "RAFT_RESTORE", "RAFT_RESTORE_BUMP_REVISION")
+    host.run(START)
+    workstation.retry(etcdctl(kept, "put greeting hello"))
+    assert_greeting(workstation, hosts)
+    kept.retry("sudo raft-node doctor")
+
+
+def restore_is_rehearsed_beside_the_cluster(workstation: Machine, hosts: list[Machine]) -> None:
+    [drill] = block(BACKUP, "RAFT_CLUSTER_TOKEN=drill")
+    workstation.start(drill)
+    local = "env -i /usr/local/bin/etcdctl"
+    workstation.retry(f"{local} get greeting | grep -x hello", f"{local} del greeting")
+    assert_greeting(workstation, hosts)
+    workstation.reset()
