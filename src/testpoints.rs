@@ -407,6 +407,7 @@ instruments! {
         SecondRestoreUnreported = "an ignored second restore is not reported",
         HangingCallsUnheard = "a sole initial member forms a cluster while its peers' calls hang",
         ClaimedAddressTrusted = "an applicant is rebuilt although it runs at another address",
+        OldVotersCounted = "a rolled-back member judges the quorum by its old log alone",
     }
 }
 

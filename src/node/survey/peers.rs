@@ -179,6 +179,24 @@ impl Peers {
     pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
         let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
         !is_quorum(&log.config, |id| counts(id) || self.unsurveyed.contains(log, id))
+            || self.newest_log_lacks_quorum_without(own, log)
+    }
+
+    /// Whether the peer with the newest log has other voters than this member's `log`, and reaches
+    /// no majority of them without the member `own`.
+    ///
+    /// Example: member 2 is rolled back to before member 4 joined, and member 4 is down. Members 1
+    /// and 3 are a quorum only by member 2's old log.
+    fn newest_log_lacks_quorum_without(&self, own: NodeId, log: &LogView) -> bool {
+        mutate!(OldVotersCounted => return false);
+        let newest = self.reports.values().max_by_key(|peer| peer.last);
+        let is_ahead = |peer: &&Report| peer.last > log.last && peer.voters != log.config.voters;
+        newest.filter(is_ahead).is_some_and(|peer| {
+            let counts =
+                |id: &&NodeId| **id != own && (**id == peer.id || peer.reached.contains(id));
+            peer.voters.contains(&own)
+                && 2 * peer.voters.iter().filter(counts).count() <= peer.voters.len()
+        })
     }
 
     /// Whether the other members can rebuild the member `own` now. Rolled-back members are rebuilt
@@ -191,6 +209,8 @@ impl Peers {
         let is_next = !self.reports.values().any(|peer| peer.is_rolled_back && peer.id < own);
         mutate!(RebuiltTogether => let is_next = true);
         let follows = |id| self.get(id).is_some_and(Report::may_have_leader);
-        is_next && is_quorum(&log.config, |id| follows(id) || self.unsurveyed.contains(log, id))
+        is_next
+            && !self.newest_log_lacks_quorum_without(own, log)
+            && is_quorum(&log.config, |id| follows(id) || self.unsurveyed.contains(log, id))
     }
 }

@@ -147,6 +147,10 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::NewcomerUnheard, snapshots::member_that_joined_between_snapshots_is_elected),
     (Mutant::RebuiltWithoutQuorum, outsiders::rolled_back_followers_are_rebuilt_in_turn),
     (Mutant::RebuiltTogether, outsiders::rolled_back_followers_are_rebuilt_in_turn),
+    (
+        Mutant::OldVotersCounted,
+        outsiders::rolled_back_member_replicates_for_a_quorum_that_its_old_log_does_not_show,
+    ),
     (Mutant::ReplicatingServes, outsiders::rolled_back_followers_are_rebuilt_in_turn),
     (
         Mutant::RolledBackVotes,

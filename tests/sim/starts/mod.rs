@@ -83,6 +83,7 @@ const SHORT: &[NamedTest] = &trials![
     outsiders::cluster_forced_from_a_clone_of_a_removed_member_fences_itself,
     outsiders::forced_cluster_fences_the_other_members_of_the_old_cluster,
     outsiders::rolled_back_followers_are_rebuilt_in_turn,
+    outsiders::rolled_back_member_replicates_for_a_quorum_that_its_old_log_does_not_show,
     outsiders::rolled_back_member_rejects_candidates_that_lack_its_lost_entries,
     outsiders::member_with_the_newest_volume_snapshot_is_elected,
     outsiders::cluster_forms_even_if_a_waiting_member_is_wiped_and_restarted,

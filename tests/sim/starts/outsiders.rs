@@ -342,6 +342,23 @@ pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
     })
 }
 
+/// A follower is rolled back to before member 4 joined, and member 4 is down.
+pub fn rolled_back_member_replicates_for_a_quorum_that_its_old_log_does_not_show()
+-> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut members) = (World::formed(seed, 3)?, BLUE.to_vec());
+        let [leader, follower, other] = roles(&world)?;
+        let volume = world.copy(follower);
+        let fourth = world.grow(&mut members)?;
+        world.kill(fourth);
+        world.put_back(follower, volume);
+        world.run_ms(1000);
+        world.settle(&[leader, other])?;
+        world.start(fourth);
+        assert_recovers(&mut world, &members)
+    })
+}
+
 /// A follower loses writes in a volume rollback, and the leader dies before resending them. The
 /// third member was down during those writes, so it must not be elected.
 pub fn rolled_back_member_rejects_candidates_that_lack_its_lost_entries() -> Result<(), Failed> {
