@@ -59,6 +59,8 @@ pub(super) fn relation(meeting: &Meeting, settings: &Settings) -> Relation {
         // An empty or a restored caller may be a drill with a copy of the members' settings.
         Relation::OlderHistory if !sender.has_history() && meeting.asked.is_none() => false,
         Relation::Restored if meeting.asked.is_none() => false,
+        // An empty sole initial member knows no peer, so a call is its only evidence.
+        Relation::FormerCluster if !own.has_history() && settings.initial.len() == 1 => true,
         // A force keeps the founding time, which identifies the other side at any address. Example:
         // member 1 is forced, and removes the lost members 2 and 3. They still stop if they return.
         Relation::Successor | Relation::Sibling if own.was_founded_with(sender) => true,

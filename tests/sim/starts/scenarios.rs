@@ -59,14 +59,17 @@ pub fn an_emptied_initial_member_is_rebuilt() -> Result<(), Failed> {
     })
 }
 
-/// No peer dials a removed member, so it can find the existing cluster only through `RAFT_JOIN`.
+/// No peer dials a removed member, so it meets the existing cluster only through a `RAFT_JOIN`: its
+/// own for even seeds, and that of the other members for odd seeds.
 pub fn a_removed_initial_member_forms_no_second_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = grown(seed)?;
         world.shrink(&mut members, 0)?;
-        world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
+        if seed % 2 == 0 {
+            world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
+        }
         world.wipe(0);
-        world.run_ms(3000);
+        world.run_ms(5000);
         ensure(world.ready() == members, "expected exactly the remaining members to be ready")
     })
 }
