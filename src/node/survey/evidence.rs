@@ -45,7 +45,7 @@ impl Survey {
         }
         let own = asked.map_or_else(|| self.report(local), |address| self.request(local, address));
         let meeting = Meeting { own: &own, sender, asked };
-        let is_rival = !sender.is_inquiry() && self.rivals.on_report(&own, sender, local.now_ms);
+        let is_rival = self.rivals.on_report(&meeting, local.now_ms);
         self.note_addresses(&meeting, local.now_ms);
         if meeting.listed_address().is_some() && self.clones.on_answer(&own, sender) {
             self.stop(FenceReason::Cloned, &meeting);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::testpoints::mutate;
 
-use super::report::Report;
+use super::meeting::Meeting;
 use super::{SETTLE_MS, SLOW_INTERVAL_MS};
 
 /// Maximum number of tracked rivals (members of a second serving cluster). The limit is low because
@@ -25,8 +25,14 @@ pub(super) struct Rivals(BTreeMap<String, u64>);
 impl Rivals {
     /// Records the sender as a rival if it serves another cluster that shares addresses, the family
     /// or the founding time with this cluster. Returns false if they share only addresses.
-    pub(super) fn on_report(&mut self, own: &Report, sender: &Report, now_ms: u64) -> bool {
+    pub(super) fn on_report(&mut self, meeting: &Meeting, now_ms: u64) -> bool {
         mutate!(RivalUnreported => return false);
+        let Meeting { own, sender, asked } = *meeting;
+        // A caller with a copy of this member's settings runs at an unknown address. Reporting the
+        // address that it claims would point the operator at this member.
+        if sender.is_inquiry() || (asked.is_none() && sender.address == own.address) {
+            return false;
+        }
         if !(own.is_apart_from(sender) && own.has_history() && sender.has_quorum()) {
             self.forget(&sender.address);
             return false;

@@ -403,3 +403,14 @@ fn restored_cluster_stops_a_member_with_data_only_from_a_listed_address() {
         assert_eq!(survey.verdict().is_some(), is_stopped, "{from:?}");
     }
 }
+
+#[test]
+fn second_cluster_is_reported_unless_its_caller_claims_this_members_address() {
+    for (sender_id, rivals) in [(1, &[][..]), (2, &["node2:5001"])] {
+        let (mut survey, local) = survey(1, 100, [11, 12, 13]);
+        let sender = report(sender_id, 200, [21, 22, 0]);
+        let sender = Report { cluster_id: 8, process: 9, leads: true, ..sender };
+        survey.on_report(&local, ReportSource::Called, &sender);
+        assert_eq!(survey.rivals(), rivals);
+    }
+}
