@@ -83,8 +83,8 @@ impl CallBack {
         }
         let why = match (occupant, answer) {
             (Occupant::Nobody, _) if token.is_none() => {
-                "another process has answered there before. If that process is gone for good, \
-                 restart this one"
+                "another process has answered there before. If this machine has a copy of that \
+                 member's settings, stop this process. Otherwise restart it"
                     .to_owned()
             }
             (Occupant::Nobody, Err(status)) => status.message().to_owned(),

@@ -66,11 +66,11 @@ impl Applicants {
         self.expire(now_ms);
         let is_same = |known: &Refused| (known.id, known.directory) == (id.get(), directory);
         let earlier = self.0.iter().position(is_same).map(|at| self.0.remove(at));
-        let is_admitted = match occupant {
-            Occupant::Applicant => true,
-            Occupant::OtherProcess => false,
-            Occupant::Nobody if is_listening => false,
-            Occupant::Nobody => legacy::may_own_silent_address(directory, earlier.is_some()),
+        let is_admitted = if is_listening {
+            occupant == Occupant::Applicant
+        } else {
+            let has_met_other_process = occupant == Occupant::OtherProcess || earlier.is_some();
+            legacy::admits_closed_port(directory, has_met_other_process)
         };
         if !is_admitted {
             self.0.truncate(REFUSED_MAX - 1);
@@ -124,8 +124,7 @@ mod tests {
             (Some(6), Nobody, 20_000, false, "the copy while the member restarts"),
             (Some(7), Nobody, 30_000, true, "the member after it lost its disk"),
             (Some(6), Nobody, 40_000, false, "the copy that keeps asking"),
-            (None, OtherProcess, 40_000, false, "a copy of a joining member"),
-            (None, Nobody, 40_000, true, "the joining member, which looks the same"),
+            (None, OtherProcess, 40_000, true, "the first request of a joined member's copy"),
         ] {
             let admitted = applicants.admits(application(directory, false), occupant, now_ms);
             assert_eq!(admitted, is_admitted, "{case}");

@@ -5,7 +5,7 @@
 //! | 0.1.0 | the survey and the founding time | [`Unsurveyed`], `was_founded_with` |
 //! | before 0.2.0 | the member list, the leader, a joined member's family | the `may_` methods |
 //! | before 0.5.0 | the ancestry | [`forces`], `is_unrecorded_successor_of` |
-//! | before 0.6.0 | an open peer port while it asks to join | [`may_own_silent_address`] |
+//! | before 0.6.0 | an open peer port while it asks to join | [`admits_closed_port`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,11 +36,15 @@ pub(crate) fn is_shown_in_request(force: &Force, sender: NodeId) -> bool {
     force.by == sender
 }
 
-/// Whether an applicant with a closed peer port may be the owner of an address at which nobody
-/// answers. It may, unless it `was_refused` because another process answered there. Only the
-/// offered `directory` tells one applicant from another.
-pub(super) fn may_own_silent_address(directory: Option<DirectoryId>, was_refused: bool) -> bool {
-    directory.is_none() || !was_refused
+/// Whether an applicant with a closed peer port is admitted, although it cannot answer at the
+/// address. It is refused from the moment that another process answers there. Only the offered
+/// `directory` tells one applicant from another, so a request without one passes: a copy soon finds
+/// that its directory is unknown, and asks again with one.
+pub(super) fn admits_closed_port(
+    directory: Option<DirectoryId>,
+    has_met_other_process: bool,
+) -> bool {
+    directory.is_none() || !has_met_other_process
 }
 
 impl Report {

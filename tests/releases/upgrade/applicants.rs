@@ -6,22 +6,24 @@ use std::path::PathBuf;
 use harness::steps::console::doctor_says;
 use harness::{Cluster, Options};
 
+/// Member 4 has joined, so its copy first sends a request without a directory id.
 pub async fn member_is_rebuilt_and_its_copy_is_refused(earlier: PathBuf) {
     let mut cluster = Cluster::start(Options::default()).await;
+    cluster.join(4, &[1], &[]);
+    cluster.voters(&[1, 2, 3, 4], 1).await;
     cluster.client(1).surely_put("k", "v").await;
     let folder = tempfile::tempdir().expect("a directory");
-    let mut copy = cluster.member(1).with_copied_settings(folder.path());
+    let mut copy = cluster.member(4).with_copied_settings(folder.path());
     copy.program.clone_from(&earlier);
     copy.start();
-    copy.logged("another process answers there").await;
-    cluster.kill(1);
-    doctor_says(cluster.member(2), 1, "node1 has an applicant").await;
+    doctor_says(cluster.member(2), 1, "node4 has an applicant").await;
+    cluster.kill(4);
     copy.logged("another process has answered there before").await;
 
-    fs::remove_dir_all(&cluster.member(1).data_dir).expect("remove the data");
-    cluster.member(1).program = earlier;
-    cluster.restart(1);
+    fs::remove_dir_all(&cluster.member(4).data_dir).expect("remove the data");
+    cluster.member(4).program = earlier;
+    cluster.restart(4);
     cluster.settled().await;
-    assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
+    assert_eq!(cluster.client(4).sure_value("k").await, Some(b"v".to_vec()));
     assert!(!copy.log().contains("accepted for a rebuild"), "{}", copy.log());
 }
