@@ -6,7 +6,8 @@
 //! 9. If the report at an address has changed, the address is surveyed within two fast intervals.
 //!
 //! Neither invariant applies when a member that has a leader surveys a replica, or while a survey
-//! hangs.
+//! hangs. Invariant 9 does not apply at a replica that has a leader, because its peers call it
+//! rarely.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{LogView, SURVEY_INTERVAL_MS};
@@ -37,6 +38,7 @@ impl World {
     /// (invariants 8 and 9). Call this after the host has sent the polls that were due.
     pub(super) fn check_pace(&mut self, at: usize, log: &LogView) {
         let now = self.now;
+        let is_replica = log.has_leader && log.config.is_replica(self.hosts[at].id);
         for address in self.process(at).survey.addresses(log) {
             let is_there = |id| log.peers.get(&id) == Some(&address);
             let is_excused = log.has_leader && log.config.replicas().any(is_there);
@@ -53,7 +55,9 @@ impl World {
                 != last.occupant.as_ref().map(|occupant| occupant.process)
             {
                 self.ledger.violate(format!("8: host {at} misses a new process at {address}"));
-            } else if last.stale_since.is_some_and(|since| now > since + 2 * INTERVAL_TICKS) {
+            } else if !is_replica
+                && last.stale_since.is_some_and(|since| now > since + 2 * INTERVAL_TICKS)
+            {
                 self.ledger.violate(format!("9: host {at} misses a change at {address}"));
             }
         }

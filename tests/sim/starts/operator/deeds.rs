@@ -294,14 +294,18 @@ impl Operator {
         self.wait(2000)
     }
 
-    /// Simulates `etcdctl member add`. Does nothing without a leader.
+    /// Simulates `etcdctl member add`, if possible at a member that host `at` asks. Does nothing
+    /// without a leader.
     pub(super) fn add_member(&mut self, at: usize) {
-        let Some(leader) = self.world.leader() else { return };
-        let id = next_id(self.world.process(leader).engine.raft().membership());
+        let (world, asked) = (&self.world, &self.world.hosts[at].env.join);
+        let mut ready = world.ready().into_iter();
+        let member = ready.find(|other| asked.contains(&world.hosts[*other].listens));
+        let Some(via) = member.or(world.leader()) else { return };
+        let id = next_id(self.world.process(via).engine.raft().membership());
         let Env { advertise, is_replica, .. } = self.world.hosts[at].env.clone();
         let role =
             if is_replica { TargetRole::Learner } else { TargetRole::Voter { replaces: None } };
-        self.world.change(leader, Change::Add { id, address: advertise, role });
+        self.world.change(via, Change::Add { id, address: advertise, role });
     }
 
     pub(super) fn remove_member(&mut self, id: NodeId) -> Result<bool, Failed> {

@@ -31,7 +31,8 @@ impl Operator {
             return Ok(());
         }
         if let Some(bump) = self.world.rng.pick(&[None, Some(Bump::Auto), Some(Bump::None)]) {
-            (env.restore, env.bump, env.formation) = (Some(1), bump, None);
+            (env.restore, env.bump) = (Some(1), bump);
+            env.formation.take_if(|_| !env.peers.is_empty());
         }
         let stops = self.world.stops.len();
         let copy = self.world.add_host(Color::Green, id, env);
@@ -83,7 +84,9 @@ impl Operator {
     }
 
     fn expect_restore(&self, expected: RestoreOutcome) -> Result<(), Failed> {
-        for at in self.hosts().into_iter().filter(|at| self.world.serves(*at)) {
+        // A member that joins keeps the variables of any earlier restore.
+        let is_checked = |at: &usize| self.world.serves(*at) && self.is_initial(*at);
+        for at in self.hosts().into_iter().filter(is_checked) {
             let process = self.world.process(at);
             let outcome = process.survey.restore_outcome(&process.engine.view(LATEST));
             let is_right = outcome == process.settings.backup.map(|_| expected);

@@ -7,6 +7,7 @@ use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
 use raft_node::raft::{Change, NodeId};
 use raft_node::start::cause::Cause;
+use raft_node::start::join::Why;
 use raft_node::start::remedy::{Action, Correction, Party, Variable};
 
 use crate::starts::machine::env::{Bump, Deployment};
@@ -28,7 +29,14 @@ impl Operator {
             let Some(cause) = self.notice(at).filter(|_| waited || !self.world.serves(at)) else {
                 continue;
             };
-            if cause == Cause::Removed && self.hosts().len() > 1 && self.world.rng.one_in(2) {
+            // The operator applies no remedy of a drill to the real members.
+            let is_refused =
+                matches!(cause, Cause::NotAccepted { refused: Some((_, Why::NotAtAddress)), .. });
+            let host = &self.world.hosts[at];
+            let is_stray_drill = host.is_copy && host.listens != host.env.advertise && !is_refused;
+            if is_stray_drill
+                || (cause == Cause::Removed && self.hosts().len() > 1 && self.world.rng.one_in(2))
+            {
                 self.retire(at);
                 return Ok(true);
             }
