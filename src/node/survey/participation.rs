@@ -54,6 +54,11 @@ impl Survey {
             let end = if is_replica { log.committed } else { log.last };
             let campaigns = is_awaited && self.peers.are_behind(log, end);
             if campaigns { Participation::Campaigning } else { Participation::Full }
+        } else if !log.has_history() && self.settings.initial.is_empty() && self.is_sole_voter(log)
+        {
+            // A joining member forms no cluster, although its directory began as a cluster of one.
+            // Example: member 4 first starts without `RAFT_JOIN`, and gets the variable later.
+            Participation::Waiting
         } else if log.has_history() || self.settings.initial.is_empty() {
             // A member that has just started campaigns at once if it has the newest log.
             let is_newest = self.led_ms.is_none() && self.peers.are_behind(log, log.last);
@@ -98,10 +103,13 @@ impl Survey {
         })
     }
 
-    fn full(&self, log: &LogView, campaigns: bool) -> Participation {
+    fn is_sole_voter(&self, log: &LogView) -> bool {
         let id = self.settings.id;
-        let is_sole_voter = is_quorum(&log.config, |voter| voter == id);
-        if log.config.is_voter(id) && (campaigns || is_sole_voter) {
+        log.config.is_voter(id) && is_quorum(&log.config, |voter| voter == id)
+    }
+
+    fn full(&self, log: &LogView, campaigns: bool) -> Participation {
+        if self.is_sole_voter(log) || (campaigns && log.config.is_voter(self.settings.id)) {
             Participation::Campaigning
         } else {
             Participation::Full

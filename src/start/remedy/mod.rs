@@ -181,7 +181,9 @@ impl Action {
             Self::MoveEtcdFilesAway => format!("move {} and any --wal-dir away", member.display()),
             Self::MoveImportAway => format!("move {directory} and any {} away", marker.display()),
             Self::DeleteFence => format!("delete {}", config.data_dir.join(Fence::FILE).display()),
-            Self::JoinOnly(contacts) if contacts.is_empty() => "set RAFT_BOOTSTRAP=never".into(),
+            Self::JoinOnly(contacts) if contacts.is_empty() => {
+                "set RAFT_BOOTSTRAP=never and a running member's peer address in RAFT_JOIN".into()
+            }
             Self::JoinOnly(contacts) => {
                 format!("set RAFT_BOOTSTRAP=never and RAFT_JOIN={}", contacts.join(","))
             }

@@ -68,6 +68,7 @@ const SHORT: &[NamedTest] = &trials![
     scenarios::cloned_member_is_fenced_even_when_it_cannot_reach_the_original,
     scenarios::an_outdated_clone_does_not_replace_the_original,
     scenarios::restore_clears_a_fenced_directory_only_if_its_log_has_no_write,
+    scenarios::member_that_gets_raft_join_late_forms_no_cluster_of_one,
     scenarios::members_with_slow_disks_elect_a_stable_leader,
     outsiders::other_cluster_reusing_a_removed_members_address_fences_nobody,
     outsiders::replacement_member_rejoins_the_right_cluster_after_losing_its_disk,

@@ -1,10 +1,11 @@
 //! Tests each startup rule with one scenario. Host `n` is member `n + 1`.
 
 use libtest_mimic::Failed;
-use raft_node::node::survey::{Finding, Formation};
+use raft_node::node::survey::{Finding, Formation, Stall};
 use raft_node::storage::{Fence, FenceReason, Newer, Reporter};
 
 use super::machine::env::Bump;
+use super::machine::process::LATEST;
 use super::random::{assert_nothing_lost, assert_one_history, assert_recovers, with_seeds};
 use super::world::World;
 
@@ -343,4 +344,20 @@ pub fn restore_clears_a_fenced_directory_only_if_its_log_has_no_write() -> Resul
         }
     }
     Ok(())
+}
+
+/// A new member first starts without `RAFT_JOIN`, so its directory lists only itself.
+pub fn member_that_gets_raft_join_late_forms_no_cluster_of_one() -> Result<(), Failed> {
+    let mut world = World::formed(0, 3)?;
+    let new = world.join(&[0], None);
+    let join = std::mem::take(&mut world.hosts[new].env.join);
+    world.hosts[new].env.formation = Some(Formation::Never);
+    world.run_ms(1000);
+    world.kill(new);
+    world.hosts[new].env.join = join;
+    world.start(new);
+    world.run_ms(5000);
+    let process = world.process(new);
+    let stall = process.survey.stall(&process.local(LATEST, world.now));
+    ensure(matches!(stall, Some(Stall::LeftOut(_))), &format!("the member reports {stall:?}"))
 }

@@ -80,6 +80,13 @@ impl Operator {
     pub(super) fn act(&mut self, at: usize, action: &Action) -> Result<(), Failed> {
         let env = &mut self.world.hosts[at].env;
         match action {
+            Action::JoinOnly(contacts)
+                if contacts.is_empty() && env.deployment == Deployment::Variables =>
+            {
+                env.formation = Some(Formation::Never);
+                let running = self.unnamed_members(at);
+                self.world.hosts[at].env.join.extend(running);
+            }
             Action::JoinOnly(contacts) => {
                 env.formation = Some(Formation::Never);
                 env.join.clone_from(contacts);
