@@ -51,8 +51,8 @@ const ROWS: &[(&str, &str, &[Scenario])] = &[
         &[booted_beside_restore],
     ),
     (
-        "such a cluster",
-        "any other restore",
+        "such a cluster otherwise",
+        "a restored cluster",
         &[serving_beside_restore, booted_beside_other_ids, restored_minority],
     ),
     ("any cluster", "an unrelated cluster", &[unrelated]),
