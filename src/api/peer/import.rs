@@ -15,7 +15,7 @@ use crate::proto::raft::import_server::{Import, ImportServer};
 use crate::proto::raft::import_state::Stage;
 use crate::proto::raft::survey_server::SurveyServer;
 
-use super::membership::parse_address;
+use super::callers::parse_address;
 use super::survey::SurveyService;
 
 /// The maximum response size: more than twice what the largest cluster needs.

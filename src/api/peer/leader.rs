@@ -8,7 +8,7 @@ use crate::node::{Handle, LeaseRequest, LeaseTime, NoStore};
 use crate::proto::raft as wire;
 use crate::proto::raft::leader_server::{Leader, LeaderServer};
 
-use super::membership;
+use super::callers;
 
 /// Maximum number of lease requests in one call. Genuine members stay within this limit.
 const QUESTIONS_MAX: usize = 4096;
@@ -37,8 +37,8 @@ pub(crate) fn check(
     };
     match route.filter(meant) {
         Some(route) => {
-            let address = || membership::address_of(handle, route.from);
-            membership::check_caller(extensions, route.from, address)
+            let address = || callers::address_of(handle, route.from);
+            callers::check_caller(extensions, route.from, address)
         }
         None => Err(Status::invalid_argument(format!(
             "the request is addressed to another member or cluster: {route:?}"

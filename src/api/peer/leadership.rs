@@ -16,7 +16,7 @@ use crate::proto::raft as wire;
 use crate::proto::raft::leadership_server::{Leadership, LeadershipServer};
 use crate::raft::NodeId;
 
-use super::{leader, membership};
+use super::{callers, leader};
 
 /// Implements `raft.v1.Leadership`.
 pub(crate) struct LeadershipService {
@@ -42,7 +42,7 @@ impl Leadership for LeadershipService {
         let caller = self.handle.members().into_iter().find(|member| member.id.get() == from);
         let caller = caller
             .ok_or_else(|| Status::permission_denied("the caller is not a cluster member"))?;
-        let address = membership::parse_address(&caller.peer_addr)?;
+        let address = callers::parse_address(&caller.peer_addr)?;
         let chosen = metadata.get(TRANSFEREE_KEY);
         let chosen = chosen.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?));
         let (target, service, role) = match chosen {

@@ -1,4 +1,4 @@
-//! `raft.v1.Membership.Join` and `raft.v1.Replicas.Join`, and the checks that they share with
+//! `raft.v1.Membership.Join` and `raft.v1.Replicas.Join`, and the refusals that they share with
 //! `NodeRegistration.RegisterNode`.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::handlers::{self, LostDirectory, NotRegistered};
 use crate::net::address::HostPort;
 use crate::net::tls::PeerConnection;
 use crate::node::survey::{Occupant, Report};
-use crate::node::{Handle, NoStore, RequestError};
+use crate::node::{NoStore, RequestError};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::Membership;
 use crate::proto::raft::replicas_server::Replicas;
@@ -22,6 +22,7 @@ use crate::raft::{
 };
 
 use super::call_back::{CallBack, Claim};
+use super::callers::{address_of, check_caller, parse_address};
 
 /// Maximum number of rejoin requests that may wait for DNS lookups at once.
 const LOOKUPS_MAX: usize = 64;
@@ -320,28 +321,6 @@ fn acceptance(membership: &handlers::Membership<NoStore>) -> wire::JoinReply {
     wire::JoinReply { cluster, members, ..wire::JoinReply::default() }
 }
 
-/// Refuses the caller unless its certificate matches the member `id` at the peer `address`.
-pub(super) fn check_caller(
-    extensions: &Extensions,
-    id: u64,
-    address: impl FnOnce() -> Option<String>,
-) -> Result<(), Status> {
-    let Some(connection) = extensions.get::<PeerConnection>() else { return Ok(()) };
-    let checked = connection.check_member_at(id, address);
-    checked.map_err(|why| Status::permission_denied(why.to_string()))
-}
-
-/// The peer address of the member `id`, according to the local member list.
-pub(super) fn address_of(handle: &Handle<NoStore>, id: u64) -> Option<String> {
-    handle.members().into_iter().find(|member| member.id.get() == id).map(|found| found.peer_addr)
-}
-
-/// Reads the address of a member in a request.
-pub(super) fn parse_address(text: &str) -> Result<HostPort, Status> {
-    let refused = |why| Status::invalid_argument(format!("addr {text:?} {why}"));
-    text.parse::<HostPort>().map_err(refused)
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
@@ -432,12 +411,5 @@ mod tests {
         assert_eq!(check(&service, ip, 1, "node2:5001").await, Err(Code::Unavailable));
         assert_eq!(check(&service, ip, 2, "node2:5001").await, Err(Code::NotFound));
         assert_eq!(begun.load(Ordering::Relaxed), 1);
-    }
-
-    #[test]
-    fn peer_address_without_a_port_is_refused_as_an_invalid_argument() {
-        let status = parse_address("node1").expect_err("there is no port");
-        assert_eq!(status.code(), Code::InvalidArgument);
-        assert!(status.message().contains("host:port"), "{status}");
     }
 }

@@ -1,6 +1,7 @@
 //! The gRPC services of the peer port, except Raft itself, which `transport` serves.
 
 pub(crate) mod call_back;
+mod callers;
 pub(crate) mod diagnostics;
 pub(crate) mod import;
 pub(crate) mod leader;

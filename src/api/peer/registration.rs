@@ -16,7 +16,7 @@ use crate::proto::node::{
 };
 use crate::raft::{NodeId, Term};
 
-use super::membership;
+use super::{callers, membership};
 
 /// Requests this member's vote on behalf of a candidate with an empty log.
 pub type RequestVote =
@@ -53,8 +53,8 @@ impl NodeRegistration for Registration {
         let id = parse_id(&info.id).ok_or_else(|| {
             Status::invalid_argument(format!("id {:?} is not a positive integer", info.id))
         })?;
-        membership::check_caller(&extensions, id.get(), || Some(info.addr.clone()))?;
-        let addr = membership::parse_address(&info.addr)?;
+        callers::check_caller(&extensions, id.get(), || Some(info.addr.clone()))?;
+        let addr = callers::parse_address(&info.addr)?;
         let registered = self.membership.register(id, &addr, None);
         let message = match registered.await.map_err(membership::refusal)? {
             Registered::Already => format!("node {id} is a member already, at {addr}"),
@@ -96,8 +96,8 @@ impl NodeRegistration for Registration {
         let (_, extensions, args) = request.into_parts();
         let candidate = parse_id(&args.candidate_id);
         if let Some(candidate) = candidate {
-            let address = || membership::address_of(self.membership.handle(), candidate.get());
-            membership::check_caller(&extensions, candidate.get(), address)?;
+            let address = || callers::address_of(self.membership.handle(), candidate.get());
+            callers::check_caller(&extensions, candidate.get(), address)?;
         }
         let term = u64::try_from(args.candidate_term).ok().map(Term);
         let vote_granted = match (candidate, term) {

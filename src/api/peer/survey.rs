@@ -14,7 +14,7 @@ use crate::proto::raft::survey_client::SurveyClient;
 use crate::proto::raft::survey_server::{Survey, SurveyServer};
 use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
 
-use super::membership::{check_caller, parse_address};
+use super::callers::{check_caller, parse_address};
 
 /// The maximum report size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
