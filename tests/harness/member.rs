@@ -89,6 +89,7 @@ impl Member {
 
     /// Another machine with this member's settings and its files below `root`. It listens at its
     /// own ports, and still advertises this member's peer address.
+    #[must_use]
     pub fn with_copied_settings(&self, root: &Path) -> Self {
         let mut copy = Self::new(self.id, root, self.env.clone());
         copy.set("RAFT_PEER_ADVERTISE", &self.peer_addr);
