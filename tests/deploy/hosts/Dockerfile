@@ -1,7 +1,8 @@
 # A Debian host with systemd, ssh, and a user who may use sudo. All hosts have the same ssh keys.
 FROM debian:bookworm-slim
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends curl dbus openssh-server openssl sudo systemd \
+ && apt-get install --yes --no-install-recommends \
+      curl dbus iproute2 openssh-server openssl sudo systemd \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --create-home --shell /bin/bash --password '*' admin \
  && echo 'admin ALL=NOPASSWD: ALL' > /etc/sudoers.d/admin

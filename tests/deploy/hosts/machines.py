@@ -40,6 +40,8 @@ class Machine:
         network = [f"--network={NAME}", f"--ip=10.0.0.{number}", f"--hostname=node{number}"]
         # To confine a service, systemd mounts file systems and reads other users' processes.
         rights = ["--cap-add=SYS_ADMIN", "--cap-add=SYS_PTRACE"]
+        # A rescue under `unshare --net` brings up its own loopback interface.
+        rights += ["--cap-add=NET_ADMIN"]
         rights += ["--security-opt=apparmor=unconfined", "--cgroupns=private"]
         docker("create", f"--name={self.container}", "--tmpfs=/run", *network, *rights, NAME)
         cleanup.callback(docker, "rm", "--force", "--volumes", self.container)

@@ -4,12 +4,14 @@ Each step begins and ends with three ready members, whose key `greeting` has the
 """
 
 import re
+import shlex
 
 from machines import Machine
 from pages import block, record
 
 RECOVERY = "docs/recovery.md"
 BACKUP = "docs/backup.md"
+PRODUCTION = "docs/production.md"
 SETTINGS = "/etc/raft-node.env"
 DATA = "/var/lib/raft-node"
 STOP, EMPTY, START = block(RECOVERY, "systemctl stop")
@@ -39,6 +41,15 @@ def configure(hosts: list[Machine], *settings: str) -> None:
         run_on_all(hosts, f"sudo sed -i '/^{setting.split('=')[0]}=/d' {SETTINGS}")
         if "=" in setting:
             run_on_all(hosts, f"echo {setting} | sudo tee --append {SETTINGS}")
+
+
+def install_member(host: Machine) -> None:
+    identity = {"id=1 address=10.0.0.1": f"id={host.number} address=10.0.0.{host.number}"}
+    host.run(*block(PRODUCTION, "systemctl enable"), placeholders=identity)
+
+
+def install_certificates(workstation: Machine, of: Machine) -> None:
+    workstation.run(f"sudo cp -r certificates/node{of.number}/. /etc/raft-node/")
 
 
 def copy_data(host: Machine) -> str:
@@ -137,6 +148,65 @@ def volume_of_one_member_is_rolled_back(workstation: Machine, hosts: list[Machin
     host.run(START)
     assert_greeting(workstation, hosts, "later")
     workstation.retry("etcdctl put greeting hello")
+
+
+def writes_of_a_contradicted_member_are_saved(workstation: Machine, hosts: list[Machine]) -> None:
+    witness, rolled_back, absent = hosts
+    run_on_all(hosts, STOP)
+    volume = copy_data(rolled_back)
+    run_on_all([witness, rolled_back], START)
+    workstation.retry(etcdctl(witness, "put forgotten saved"))
+    witness.run(STOP)
+    put_data_back(rolled_back, volume)
+    run_on_all([rolled_back, absent], START)
+    workstation.retry(etcdctl(absent, "put greeting hello"))
+    witness.run(START)
+    assert_stops(witness, "contradicted")
+    kept = move_data_away(witness)
+    witness.run(START)
+    assert_greeting(workstation, hosts)
+    assert workstation.retry("etcdctl get forgotten --print-value-only") == ""
+
+    workstation.run(f"scp /usr/local/bin/etcdctl node{witness.number}:")
+    witness.run(f"sudo cp -r {kept} rescue", "sudo rm rescue/fence")
+    force = "RAFT_DATA_DIR=rescue RAFT_FORCE_NEW_CLUSTER"
+    rescue = f"""
+        ip link set lo up
+        export $(grep -E '^RAFT_(NODE_ID|CLUSTER_TOKEN|PEERS)=' {SETTINGS})
+        code=$({force}=true raft-node 2>&1 | grep -oE '[0-9]+@[0-9a-f-]+' | tail -1)
+        {force}=${{code:?}} raft-node >&2 &
+        ./etcdctl --command-timeout=60s get forgotten --print-value-only > forgotten
+        kill $! && wait $!
+    """
+    witness.run(f"sudo unshare --net bash -ec {shlex.quote(rescue)}")
+    assert witness.run("cat forgotten") == "saved\n"
+    assert_greeting(workstation, hosts)
+
+
+def cloned_machine_joins_as_a_new_member(workstation: Machine, hosts: list[Machine]) -> None:
+    original, clone = hosts[2], workstation
+    clone.run("deploy/tls/hosts.sh 4=10.0.0.4")
+    clone.run("cp -r target/dist/raft-node deploy/systemd/raft-node.service certificates/node4 .")
+    install_member(clone)
+    original.run(STOP)
+    volume = copy_data(original)
+    original.run(START)
+    assert_greeting(workstation, hosts)
+    clone.run("mkdir volume", f"ssh node{original.number} sudo tar -cC {volume} . | tar -xC volume")
+    put_data_back(clone, "volume")
+    install_certificates(clone, of=original)
+    configure([clone], f"RAFT_NODE_ID={original.number}")
+    clone.run(START)
+    assert_stops(clone, "cloned")
+    assert_greeting(workstation, hosts)
+
+    clone.run(STOP, EMPTY)
+    install_certificates(clone, of=clone)
+    configure([clone], "RAFT_NODE_ID=4", "RAFT_PEERS", "RAFT_JOIN=10.0.0.1:5001")
+    clone.run(START)
+    assert_greeting(workstation, [*hosts, clone])
+    workstation.retry("etcdctl member remove 4")
+    clone.run("sudo systemctl disable --now raft-node", f"sudo rm {SETTINGS}")
 
 
 def backup_is_restored_and_old_machine_rejoins(workstation: Machine, hosts: list[Machine]) -> None:

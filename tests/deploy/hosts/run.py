@@ -16,8 +16,8 @@ import machines
 import recovery
 from machines import Machine
 from pages import ROOT, block
+from recovery import PRODUCTION
 
-PRODUCTION = "docs/production.md"
 SECURITY = "docs/security.md"
 NODE_FOLDER, ETCD_FOLDER = map(Path, sys.argv[1:])
 
@@ -27,8 +27,7 @@ def production_cluster_starts(workstation: Machine, hosts: list[Machine]) -> Non
     workstation.run("mkdir -p target/dist", "cp /usr/local/bin/raft-node target/dist")
     workstation.run(*distribution)
     for host in hosts:
-        identity = {"id=1 address=10.0.0.1": f"id={host.number} address=10.0.0.{host.number}"}
-        host.run(*block(PRODUCTION, "systemctl enable"), placeholders=identity)
+        recovery.install_member(host)
     output = workstation.retry(*block(PRODUCTION, "endpoint health"))
     assert output.count("is healthy") == 3 and "OK\n" in output and "ok\n" in output, output
     for host in hosts:
@@ -120,6 +119,8 @@ STEPS = [
     recovery.survivor_is_forced_and_old_machine_rejoins,
     recovery.volumes_of_all_members_are_rolled_back,
     recovery.volume_of_one_member_is_rolled_back,
+    recovery.writes_of_a_contradicted_member_are_saved,
+    recovery.cloned_machine_joins_as_a_new_member,
     recovery.backup_is_restored_and_old_machine_rejoins,
     recovery.second_cluster_is_given_up,
     recovery.restore_is_rehearsed_beside_the_cluster,
