@@ -26,6 +26,7 @@ mod setup;
 mod shell;
 mod stage;
 mod testbed;
+mod times;
 mod traffic;
 mod verdict;
 mod waiting;

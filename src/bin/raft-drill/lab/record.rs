@@ -5,6 +5,7 @@ use super::fault::{Fault, Kind, Ms};
 use super::finding::Finding;
 use super::instance::{Answer, Instance, InstanceId, Period, Question, Roster};
 use super::secrets::Secrets;
+use super::times::Times;
 use super::traffic::{Call, Change, Connection, Keys, Watch};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,6 +17,10 @@ use std::time::SystemTime;
 const BYTES_MAX: usize = 512 << 20;
 
 const TOO_MUCH: &str = "the recorded traffic exceeded the lab's limit of 512 MiB: lower the load";
+
+/// A new connection may wait this long for the proxy to identify its process. A longer wait can
+/// exceed a client's deadline.
+const HOLD_MAX: Ms = 500;
 
 /// The client name given to the lab's own load and to probes. Their calls are not recorded.
 pub const LAB: &str = "the lab";
@@ -61,6 +66,8 @@ pub struct Record {
     pub watches: Vec<Watch>,
     /// The connections that the proxy accepted while no member could serve them, by process.
     pub turned_away: Vec<(usize, Range<Ms>)>,
+    /// The times in which the proxy kept a new connection waiting for longer than `HOLD_MAX`.
+    pub holds: Vec<Range<Ms>>,
     /// The latest lines of the application's output.
     pub output: VecDeque<(Ms, Arc<str>)>,
     pub secrets: Secrets,
@@ -226,11 +233,21 @@ impl Record {
         !self.calls.is_empty() || self.open_calls.values().any(|call| *call.client != *LAB)
     }
 
-    /// Ends the run at `now`, and records all open calls and watches as ending then.
+    pub fn add_hold(&mut self, time: Range<Ms>) {
+        if time.end - time.start > HOLD_MAX && self.admits(size_of::<Range<Ms>>()) {
+            self.holds.push(time);
+        }
+    }
+
+    /// Ends the run at `now`, and records all open calls and watches as ending then. The cluster
+    /// counts as unavailable while the proxy held a connection, so that no client is blamed for it.
     pub fn close(&mut self, now: Ms) {
         if self.end == 0 {
             self.end = now;
         }
+        let [serving, holds] =
+            [&self.serving, &self.holds].map(|spans| spans.iter().cloned().collect::<Times>());
+        self.serving = serving.without(&holds).spans().collect();
         for call in std::mem::take(&mut self.open_calls).into_values() {
             self.add_call(Call { ended: now, ..call });
         }
@@ -341,6 +358,15 @@ mod tests {
         };
         assert_eq!(downtime(100, Question::Ready), 3900);
         assert_eq!([downtime(3000, Question::Ready), downtime(100, Question::Leads)], [0, 0]);
+    }
+
+    #[test]
+    fn cluster_counts_as_unavailable_while_the_proxy_holds_a_connection_for_long() {
+        let mut record = Record { serving: vec![0..4000, 5000..9000], ..Record::default() };
+        record.add_hold(1000..1500);
+        record.add_hold(6000..8800);
+        record.close(9000);
+        assert_eq!(record.serving, [0..4000, 5000..6000, 8800..9000]);
     }
 
     #[test]

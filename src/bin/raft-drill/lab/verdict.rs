@@ -14,6 +14,8 @@ const SILENT_COMMAND: &str = "the command sent no request for keys, leases or wa
                               endpoints in ETCD_ENDPOINTS";
 const STARVED: &str =
     "the cluster was available for less than half of the time: is this host too busy?";
+const HELD: &str =
+    "the lab was slow to accept the application's connections: is this host too busy?";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
 const UNRECOVERED: &str = "the application's calls still failed, but the run ended too soon to \
@@ -107,6 +109,8 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
         inconclusive(why)
     } else if let Some(why) = harm_by_counter(record, &charges) {
         inconclusive(&why)
+    } else if is_harmed_by_hold(record, standard.limit) {
+        inconclusive(HELD)
     } else if let Some(why) = &course.failure {
         (Outcome::Failed, Some(why.clone()))
     } else if record.calls.is_empty() {
@@ -169,6 +173,16 @@ fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
         decode: create your own key there first, and the lab will rewrite that key unchanged"
     );
     (is_suspect && is_only_evidence).then_some(why)
+}
+
+/// Whether the application never got a call through, or crashed, when the proxy had just kept a
+/// connection waiting.
+fn is_harmed_by_hold(record: &Record, limit: Ms) -> bool {
+    let crash = record.course.crashes.last().filter(|_| record.course.failure.is_some());
+    record.holds.iter().any(|hold| {
+        record.calls.is_empty()
+            || crash.is_some_and(|at| (hold.start..hold.end + limit).contains(at))
+    })
 }
 
 /// Describes why the schedule was not completed, or returns `None` if it was.
@@ -324,6 +338,29 @@ mod tests {
                 },
                 [Passed; 2],
                 "",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn application_is_not_failed_for_a_connection_that_the_proxy_held() {
+        fn crash_after_hold(record: &mut Record, at: Ms) {
+            record.add_hold(1000..3800);
+            record.course.crashes = vec![at];
+            record.course.failure = Some("exit".into());
+        }
+        check_outcomes(&[
+            ("a crash at once", |r| crash_after_hold(r, 3000), [Inconclusive; 2], "too busy"),
+            ("a much later crash", |r| crash_after_hold(r, 40_000), [Failed; 2], "exit"),
+            ("no harm", |r| r.add_hold(1000..3800), [Passed; 2], ""),
+            (
+                "no call",
+                |r| {
+                    r.add_hold(1000..3800);
+                    r.calls.clear();
+                },
+                [Inconclusive; 2],
+                "too busy",
             ),
         ]);
     }

@@ -2,6 +2,7 @@
 
 use crate::lab::instance::Launch;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::collections::BTreeSet;
 use std::fs;
 
 /// The environment variable that holds the token of a [`Launch`].
@@ -64,6 +65,20 @@ pub fn runs(pid: i32) -> bool {
 pub fn pids() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// The lab's children and their descendants, the youngest first. The list omits daemons, which have
+/// lost their parent, and is empty on a kernel without `CONFIG_PROC_CHILDREN`.
+pub fn own_descendants() -> Vec<i32> {
+    let (mut found, mut parents) = (BTreeSet::new(), vec![std::process::id().cast_signed()]);
+    while let Some(parent) = parents.pop() {
+        for thread in fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten() {
+            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            let children = children.split(' ').filter_map(|pid| pid.parse().ok());
+            parents.extend(children.filter(|pid| found.insert(*pid)));
+        }
+    }
+    found.into_iter().rev().collect()
 }
 
 /// The running processes that descend from `launch`.

@@ -23,7 +23,6 @@ mod storms;
 mod tally;
 #[cfg(test)]
 pub mod tests;
-mod times;
 mod unheld_locks;
 pub mod warm_up;
 mod watches;
@@ -34,6 +33,7 @@ use super::fault::{Fault, Kind, Ms};
 use super::finding::{Finding, Rule};
 use super::instance::{InstanceId, Roster};
 use super::record::{Process, Record};
+use super::times::Times;
 use super::traffic::{Call, Ending, Method, directory};
 use clock::Clock;
 use leased_keys::LeasedKeys;
@@ -41,7 +41,6 @@ use probes::{Downtime, Inquiry, Takeover};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use times::Times;
 
 pub use calls::Recovery;
 pub use tally::Tally;

@@ -3,9 +3,9 @@
 
 use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::locks::{Tenure, locks};
-use super::times::Times;
 use super::{Case, Judgement, quoted, seconds};
 use crate::lab::finding::{Finding, Rule};
+use crate::lab::times::Times;
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 

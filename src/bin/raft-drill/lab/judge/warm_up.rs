@@ -2,11 +2,11 @@
 //! client, and so test nothing.
 
 use super::key_pattern;
-use super::times::Times;
 use super::work::BUSY_TIMES;
 use crate::lab::fault::Ms;
 use crate::lab::instance::{Answer, Answers, Instance, InstanceId, Roster};
 use crate::lab::record::{Process, Record};
+use crate::lab::times::Times;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The application's traffic counts as steady once no new watch or key pattern has appeared for

@@ -120,7 +120,9 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     }
     let (process, tls) = match &route.from {
         Caller::Client(tls) => {
-            (owner::process(stage, caller.peer_addr()?, caller.local_addr()?).await, tls.clone())
+            let process = owner::process(stage, caller.peer_addr()?, caller.local_addr()?).await;
+            stage.record().add_hold(accepted..stage.now());
+            (process, tls.clone())
         }
         _ => (None, None),
     };

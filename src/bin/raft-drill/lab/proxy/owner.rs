@@ -7,7 +7,11 @@ use crate::lab::record::{Process, Record};
 use crate::lab::stage::Stage;
 use std::collections::BTreeSet;
 use std::fs;
+use std::iter::once_with;
 use std::net::{IpAddr, SocketAddr};
+
+/// Variables that mark a process as a likely client of the lab.
+const MARKS: [&str; 3] = ["ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", NUMBER_VARIABLE];
 
 /// A copy of the parts of the record needed to identify a caller. The search is slow, so it runs on
 /// a blocking thread.
@@ -121,18 +125,31 @@ async fn instance_at(hosts: &[String], ip: IpAddr) -> Option<InstanceId> {
     futures_util::future::select_ok(lookups).await.ok().map(|(id, _)| id)
 }
 
-/// The process that has the socket open. Checks the likeliest first: the `known` processes, then
-/// the newest.
-fn owner(inode: u32, mut known: Vec<i32>) -> Option<Status> {
-    // Check the lab before its children, which share its sockets between fork and exec.
+/// The processes that may have opened a connection, the likeliest first: the `known` ones, the
+/// lab's descendants, those with the lab's variables, and all others. Each group is listed only on
+/// demand, because the caller waits, and a busy host takes seconds to list all its open files.
+fn suspects(mut known: Vec<i32>) -> impl Iterator<Item = i32> {
+    // The lab comes before its children, which share its sockets between fork and exec.
     known.push(std::process::id().cast_signed());
+    let newest_first = || procfs::pids().into_iter().rev();
+    let is_told = |pid: &i32| {
+        let is_set = |process: Status| MARKS.iter().any(|name| process.variable(name).is_some());
+        Status::read(*pid).is_some_and(is_set)
+    };
+    (known.into_iter())
+        .chain(once_with(procfs::own_descendants).flatten())
+        .chain(once_with(newest_first).flatten().filter(is_told))
+        .chain(once_with(newest_first).flatten())
+}
+
+/// The process that has the socket open.
+fn owner(inode: u32, known: Vec<i32>) -> Option<Status> {
     let socket = format!("socket:[{inode}]");
     let has_socket = |pid: &i32| {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         files.filter_map(|file| fs::read_link(file.path()).ok()).any(|to| *to == *socket)
     };
-    let all = std::iter::once_with(|| procfs::pids().into_iter().rev());
-    Status::read(known.into_iter().chain(all.flatten()).find(has_socket)?)
+    Status::read(suspects(known).find(has_socket)?)
 }
 
 /// The inode of the socket that connects `from` to `to`. Uses `sock_diag(7)`, because reading
@@ -191,6 +208,17 @@ mod tests {
     use std::net::TcpStream;
     use std::os::fd::OwnedFd;
     use tokio::net::TcpListener;
+
+    #[test]
+    fn search_for_a_caller_begins_with_the_labs_own_descendants() {
+        let child = launch::Process::spawn(std::process::Command::new("sleep").arg("60")).unwrap();
+        let (child, stranger) = (child.pid().as_raw_pid(), 1);
+        let order: Vec<i32> = suspects(vec![-7]).collect();
+        let places = |pid| order.iter().enumerate().filter(move |(_, other)| **other == pid);
+        assert_eq!(order[..2], [-7, std::process::id().cast_signed()]);
+        assert!(places(child).count() > 1, "a descendant is listed early, and among all others");
+        assert!(places(child).next() < places(stranger).next_back());
+    }
 
     #[tokio::test]
     async fn proxy_identifies_the_application_process_that_opened_a_connection() {

@@ -3,8 +3,8 @@
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{Answer, Instance, InstanceId, Life, Roster};
 use crate::lab::judge::backoff_end;
-use crate::lab::judge::times::Times;
 use crate::lab::record::Record;
+use crate::lab::times::Times;
 use std::ops::Range;
 
 /// For this long after a freeze, an instance's claim to lead is ignored: it cannot know yet that it

@@ -5,8 +5,8 @@ use super::leaders::overlaps;
 use super::readiness::are_standbys_ready;
 use crate::lab::fault::Ms;
 use crate::lab::instance::{Answer, Instance, InstanceId, Roster};
-use crate::lab::judge::times::Times;
 use crate::lab::record::Record;
+use crate::lab::times::Times;
 use std::ops::Range;
 
 /// An auto-discovered client that exits within this time counts as a one-off tool, and gets no row

@@ -5,8 +5,8 @@ use super::{BLIP, Gap, Inquiry};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::finding::{Finding, Rule};
 use crate::lab::instance::InstanceId;
-use crate::lab::judge::times::Times;
 use crate::lab::judge::{Judgement, fault_at, seconds};
+use crate::lab::times::Times;
 use std::ops::Range;
 
 /// The time that a deposed leader gets to step down. The session of etcd's Go client checks once a

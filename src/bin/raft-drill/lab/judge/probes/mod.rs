@@ -9,10 +9,10 @@ mod leaders;
 mod readiness;
 
 use super::leased_keys::{LeasedKeys, NOTICED_WITHIN};
-use super::times::Times;
 use super::{Case, Judgement, backoff_end};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::instance::Answers;
+use crate::lab::times::Times;
 use conduct::Conduct;
 use std::ops::Range;
 

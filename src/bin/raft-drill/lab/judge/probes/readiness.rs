@@ -5,9 +5,9 @@ use super::{Gap, Inquiry};
 use crate::lab::fault::Ms;
 use crate::lab::finding::{Finding, Rule};
 use crate::lab::instance::{InstanceId, Roster};
-use crate::lab::judge::times::Times;
 use crate::lab::judge::{Judgement, seconds};
 use crate::lab::record::Record;
+use crate::lab::times::Times;
 use std::ops::Range;
 
 /// How long one application instance may stay unready while others serve. A database instance, for
