@@ -3,14 +3,16 @@
 //! or have no effect on a client that is still disconnected.
 
 use super::clock::Clock;
-use super::leased_keys::LeasedKeys;
+use super::leased_keys::{LeasedKeys, NOTICED_WITHIN};
 use super::probes::Inquiry;
 use super::{Case, Finding, Judgement, Rule, backoff_end};
 use crate::lab::fault::{Fault, Ms};
 use crate::lab::record::Record;
+use crate::lab::traffic::Change;
 
 /// The rules whose findings disappear if the client recovers in time.
-const ABSENCES: [Rule; 3] = [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::RegistrationLost];
+const ABSENCES: [Rule; 4] =
+    [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::KeepAliveStopped, Rule::RegistrationLost];
 /// A client that called within this time before an outage is expected to call again afterwards.
 const ACTIVE_WITHIN: Ms = 2000;
 /// The longest TTL for which the lab waits until an unrenewed lease expires.
@@ -80,9 +82,11 @@ impl Case<'_> {
             })
     }
 
-    /// Whether a key is about to be deleted because its lease's next keep-alive is overdue.
+    /// Whether a key is about to be deleted because its lease's next keep-alive is overdue. A key
+    /// that has just gone counts too, because the lab learns only later that its lease has expired.
     fn awaits_lease(&self, leased_keys: &LeasedKeys) -> bool {
-        let open = leased_keys.all.iter().filter(|leased_key| leased_key.end.is_none());
+        let is_recent = |end: &Change| self.record.end < end.at + 2 * NOTICED_WITHIN;
+        let open = leased_keys.all.iter().filter(|leased_key| leased_key.end.is_none_or(is_recent));
         open.filter_map(|leased_key| leased_keys.leases.get(&leased_key.put.lease)).any(|lease| {
             let due = lease.renewed.ended + lease.ttl().min(TTL_MAX) / 2;
             // Wait for up to twice the longest TTL, because a leader election extends all leases.

@@ -60,6 +60,12 @@ fn lab_delays_the_next_fault_until_the_application_recovers_or_its_timeout_expir
 }
 
 #[test]
+fn lab_delays_the_next_fault_until_it_knows_why_a_leased_key_has_gone() {
+    let pending = [40_100, 42_000].map(|now| is_pending(&at(now, overdue_lease(6)), LIMIT));
+    assert_eq!(pending, [true, false]);
+}
+
+#[test]
 fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
     assert!(harm(&at(30_000, broken_watch()), LIMIT).is_empty());
     let mut record = broken_watch();
