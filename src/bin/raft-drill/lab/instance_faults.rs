@@ -141,27 +141,26 @@ impl<'s> Strike<'s> {
     }
 
     /// Waits until the fault has had its intended effect. Usually that is the expiry of the
-    /// instance's leases. For the leader of several instances, it is that a successor leads. That
-    /// wait times out `limit` after the leases have expired and earlier backoffs have ended.
+    /// instance's leases. For the leader of several instances, it is that a successor leads, or
+    /// that the allowance for a takeover has passed.
     pub async fn reach_goal(&self, limit: Ms) {
         let (stage, began) = (self.stage, self.stage.now());
-        let unseen_lease = if self.awaits_successor { probes::UNSEEN_LEASE } else { AFTER_GOAL };
-        // Extend the deadline for the takeover while the next leader may still be in backoff from
-        // an earlier fault.
-        let backoffs = {
-            let record = stage.record();
-            let earlier = record.faults.iter().filter(|fault| fault.ended);
-            earlier.filter_map(judge::backoff_end).max().unwrap_or_default()
-        };
-        let mut expired = self.leases.is_empty().then_some(began + unseen_lease);
+        let allowance = probes::allowance(&stage.record(), limit);
+        let mut stepped_down = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let (now, record) = (stage.now(), stage.record());
-            if self.leases.iter().all(|lease| !record.ttls_s.contains_key(lease)) {
-                expired.get_or_insert(now);
+            if !record.instances[self.id.index()].leads_now() {
+                stepped_down.get_or_insert(now);
             }
-            let due = |at: Ms| if self.awaits_successor { at.max(backoffs) + limit } else { at };
-            if self.is_replaced(&record) || expired.is_some_and(|at| now >= due(at)) {
+            let is_reached = if self.awaits_successor {
+                self.is_replaced(&record) || now >= stepped_down.unwrap_or(began) + allowance
+            } else if self.leases.is_empty() {
+                now >= began + AFTER_GOAL
+            } else {
+                self.leases.iter().all(|lease| !record.ttls_s.contains_key(lease))
+            };
+            if is_reached {
                 break;
             }
         }

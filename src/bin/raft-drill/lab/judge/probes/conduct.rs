@@ -2,7 +2,6 @@
 
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{Answer, Instance, InstanceId, Life, Roster};
-use crate::lab::judge::backoff_end;
 use crate::lab::record::Record;
 use crate::lab::times::Times;
 use std::ops::Range;
@@ -48,9 +47,7 @@ impl Conduct {
         let full_freezes = || faults_of(Kind::FreezeInstance).filter(|fault| !fault.has_survivors);
         let acting = running.without(&full_freezes().map(time).collect());
         let doubtful = full_freezes().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
-        let cut_off = faults_of(Kind::CutOff)
-            .filter_map(|fault| Some(fault.from..backoff_end(fault)?))
-            .collect();
+        let cut_off = faults_of(Kind::CutOff).map(time).collect();
         let starting = starts(record, instance).collect();
 
         let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);

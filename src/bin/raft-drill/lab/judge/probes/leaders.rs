@@ -149,19 +149,18 @@ impl Inquiry<'_, '_> {
         }
         let leaderless = Times::from(self.case.first_fault()..record.end).without(&self.led);
         let chances = self.campaign_chances();
-        leaderless.spans().map(|time| self.gap(time, &chances, self.case.limit)).collect()
+        leaderless.spans().map(|time| Gap::new(time, &chances, self.allowance)).collect()
     }
 
-    /// `no-leader`: all instances report that they do not lead, for longer than the recovery
-    /// timeout after the old lease has expired.
+    /// `no-leader`: all instances report that they do not lead, for longer than the allowance.
     fn no_leader(&self, leaderless: &Gap, denied: &Times) -> Option<Finding> {
-        let gap = self.gap(leaderless.time.clone(), denied, leaderless.allowed);
+        let gap = Gap::new(leaderless.time.clone(), denied, leaderless.allowed);
         let what = format!(
-            "According to --leads, no instance led for {}. For {} of that time, a takeover was \
-             possible: the cluster was available, an instance could reach it, and no old lease \
-             blocked it.{}",
+            "According to --leads, no instance led for {}. For {} of that time, the cluster \
+             was available, and an instance could reach it. The lab allows {}.{}",
             seconds(gap.time.end - gap.time.start),
             seconds(gap.counted),
+            seconds(gap.allowed),
             self.silent_instances(&gap.time).collect::<String>()
         );
         let finding =

@@ -3,27 +3,26 @@
 //! Each rule finds gaps: spans in which the application had no leader, was not ready, or had not
 //! reconnected. A gap counts against the application only while recovery was possible.
 
+mod allowance;
 mod conduct;
 mod lanes;
 mod leaders;
 mod readiness;
 
-use super::leased_keys::{LeasedKeys, NOTICED_WITHIN};
-use super::{Case, Judgement, backoff_end};
+use super::leased_keys::LeasedKeys;
+use super::{Case, Judgement};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::instance::Answers;
 use crate::lab::times::Times;
 use conduct::Conduct;
 use std::ops::Range;
 
+pub use allowance::allowance;
 pub(super) use conduct::starts;
 pub use lanes::{Lane, State, lanes};
 pub use leaders::{OVERLAP_MAX, Takeover};
 pub use readiness::Downtime;
 
-/// The lease duration assumed if the application elects its leader without an etcd lease, so that
-/// the lab cannot observe the expiry. This is twice the default of Kubernetes' leader election.
-pub const UNSEEN_LEASE: Ms = 30_000;
 /// The next fault waits at most this long for a lease to expire.
 const LEASE_WAIT_MAX: Ms = 120_000;
 /// The time in which an instance is expected to campaign again after its fault.
@@ -43,6 +42,11 @@ struct Gap {
 }
 
 impl Gap {
+    /// Only the part of `time` that is in `counting` counts against the application.
+    fn new(time: Range<Ms>, counting: &Times, allowed: Ms) -> Self {
+        Self { counted: counting.within(&time).length(), time, allowed }
+    }
+
     fn is_too_long(&self) -> bool {
         self.counted > self.allowed
     }
@@ -56,27 +60,26 @@ pub(super) struct Inquiry<'c, 'r> {
     conducts: Vec<Conduct>,
     /// The times in which some instance reported that it leads.
     led: Times,
-    /// The times in which the cluster was available. Two kinds of period are excluded: client
-    /// backoff after an outage, and faults that withhold keep-alives or watches.
+    /// The times in which the cluster was available, and no fault withheld keep-alives or watches.
     service: Times,
     /// The periods in which the cluster was available (see `service`), and some instance could have
     /// become the application's leader.
     chances: Times,
+    /// How long the application may be without a leader.
+    allowance: Ms,
 }
 
 impl<'c, 'r> Inquiry<'c, 'r> {
     pub fn new(case: &'c Case<'r>, leased_keys: &'c LeasedKeys<'r>) -> Self {
         let record = case.record;
         let conducts = Conduct::of_all(record, record.end);
-        let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
-        let backoffs: Times =
-            outages.filter_map(|fault| Some(fault.from..backoff_end(fault)?)).collect();
         let withheld =
             case.fault_times(|kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact));
-        let service = case.serving().without(&withheld).without(&backoffs);
+        let service = case.serving().without(&withheld);
         let chances = service.and(&Times::union(conducts.iter().map(|conduct| &conduct.able)));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
-        Self { case, leased_keys, conducts, led, service, chances }
+        let allowance = allowance(record, case.limit);
+        Self { case, leased_keys, conducts, led, service, chances, allowance }
     }
 
     pub fn judge(&self, judgement: &mut Judgement) {
@@ -140,37 +143,5 @@ impl<'c, 'r> Inquiry<'c, 'r> {
             (None, Some(served)) => record.end < served.max(fault.to) + REJOINING,
             _ => record.end < fault.to + REJOINING,
         })
-    }
-
-    /// Builds the `Gap` for an outage of the application during `time`. Waits for a lease to expire
-    /// are excused, and may split the outage into parts. Each part is measured by its overlap with
-    /// the periods in `counting`. Only the longest result counts towards the timeout.
-    fn gap(&self, time: Range<Ms>, counting: &Times, allowed: Ms) -> Gap {
-        // Excuse the time in which the application had no leader and was waiting for a lease to
-        // expire.
-        let free = Times::from(time.clone()).without(&self.lease_waits(&time).without(&self.led));
-        let counted = free.spans().map(|span| counting.within(&span).length()).max();
-        Gap { time, counted: counted.unwrap_or_default(), allowed }
-    }
-
-    /// The periods in which a new application leader may have been waiting for an old key's lease
-    /// to expire. Only two kinds of key count: keys put during a fault, and keys put no later than
-    /// one recovery timeout after the start of `gap`.
-    fn lease_waits(&self, gap: &Range<Ms>) -> Times {
-        let (case, asks_leads) = (self.case, self.case.record.course.asks_leads);
-        if asks_leads && self.leased_keys.all.is_empty() {
-            return Times::from(gap.start..gap.start + UNSEEN_LEASE);
-        }
-        let waits = self.leased_keys.all.iter().filter_map(|leased_key| {
-            let lease = self.leased_keys.leases.get(&leased_key.put.lease)?;
-            let may_block = lease.is_kept()
-                || leased_key.is_queued
-                || asks_leads && lease.ttl() <= LEASE_WAIT_MAX;
-            let at = leased_key.put.at;
-            let is_early = at <= gap.start + case.limit || case.is_disturbed(at);
-            let end = leased_key.end.map_or(case.record.end, |end| end.at + NOTICED_WITHIN);
-            (may_block && is_early).then(|| lease.renewed.sent.max(at)..end)
-        });
-        waits.collect()
     }
 }

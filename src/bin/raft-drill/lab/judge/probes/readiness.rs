@@ -1,8 +1,8 @@
 //! The rules for `--ready` and for restarted instances, and the downtime of each fault.
 
 use super::conduct::Conduct;
-use super::{Gap, Inquiry};
-use crate::lab::fault::Ms;
+use super::{BLIP, Gap, Inquiry};
+use crate::lab::fault::{Kind, Ms};
 use crate::lab::finding::{Finding, Rule};
 use crate::lab::instance::{InstanceId, Roster};
 use crate::lab::judge::{Judgement, seconds};
@@ -72,18 +72,31 @@ impl Inquiry<'_, '_> {
             .without(&Times::union(self.conducts.iter().map(|conduct| &conduct.ready)))
     }
 
-    /// The recovery timeout, plus the usual duration of the slowest `--ready` probe.
-    fn recovery_timeout(&self) -> Ms {
-        let instances = self.case.record.instances.iter();
-        self.case.limit
-            + instances.filter_map(|instance| instance.ready.usual_time).max().unwrap_or_default()
+    /// How long `--ready` may fail during `time`, besides the probe's usual duration. That is the
+    /// whole allowance if the application may have waited for a leader, or had lost all members.
+    /// Otherwise it is the recovery timeout.
+    fn allowed_downtime(&self, time: &Range<Ms>) -> Ms {
+        let record = self.case.record;
+        let takes_lock = self.leased_keys.all.iter().any(|key| key.is_queued || key.is_guarded);
+        let lacks_leader = (record.course.asks_leads || takes_lock)
+            && Times::from(time.clone()).without(&self.led).length() > 0;
+        let has_lost_members = record.faults.iter().any(|fault| {
+            let is_total = fault.kind.is_outage()
+                || fault.kind.has_goal()
+                || fault.kind == Kind::WithholdKeepAlives;
+            is_total && fault.from < time.end && time.start <= fault.to + BLIP
+        });
+        let usual = record.instances.iter().filter_map(|instance| instance.ready.usual_time).max();
+        let limit = if lacks_leader || has_lost_members { self.allowance } else { self.case.limit };
+        limit + usual.unwrap_or_default()
     }
 
     pub(super) fn downtimes(&self) -> Vec<Gap> {
-        self.down()
-            .spans()
-            .map(|time| self.gap(time, &self.chances, self.recovery_timeout()))
-            .collect()
+        let gap = |time: Range<Ms>| {
+            let allowed = self.allowed_downtime(&time);
+            Gap::new(time, &self.chances, allowed)
+        };
+        self.down().spans().map(gap).collect()
     }
 
     /// The times between faults in which the instance could have recovered.
@@ -103,15 +116,15 @@ impl Inquiry<'_, '_> {
                 .running
                 .within(&(self.case.first_fault()..record.end))
                 .without(&conduct.ready);
-            let (calm, allowed) = (self.calm(conduct), self.recovery_timeout().max(REJOIN_MAX));
-            let gaps = down.spans().map(|time| self.gap(time, &calm, allowed));
+            let (calm, allowed) = (self.calm(conduct), self.allowance.max(REJOIN_MAX));
+            let gaps = down.spans().map(|time| Gap::new(time, &calm, allowed));
             all.extend(gaps.map(|gap| (InstanceId::from_index(index), gap)));
         }
         all
     }
 
     /// Builds a `not-ready` finding. Without `instance`, it means that no instance was ready within
-    /// the recovery timeout, although the cluster was available. With `instance`, it means that
+    /// the allowed time, although the cluster was available. With `instance`, it means that
     /// this instance stayed unready for a minute between the faults.
     fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
         let (record, last) = (self.case.record, gap.time.end - 1);
@@ -138,8 +151,7 @@ impl Inquiry<'_, '_> {
             let calm = self.calm(&self.conducts[id.index()]);
             for life in instance.lives.iter().skip(1) {
                 let end = life.served.or(life.ended).map_or(record.end, |at| at.min(record.end));
-                let (time, allowed) = (life.began..end, self.case.limit.max(REJOIN_MAX / 2));
-                all.push((id, Gap { counted: calm.within(&time).length(), time, allowed }));
+                all.push((id, Gap::new(life.began..end, &calm, self.allowance)));
             }
         }
         all

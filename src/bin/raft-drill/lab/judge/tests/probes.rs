@@ -142,13 +142,15 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
         &[
             (Clean, "the standby takes over", |r| leads(r, 1, &[(0, No), (16, Yes)])),
             (Clean, "it polls every 10 s", |r| leads(r, 1, &[(0, No), (25, Yes)])),
-            (Fails, "it takes over after the timeout", |r| leads(r, 1, &[(0, No), (28, Yes)])),
+            (Clean, "it takes over just in time", |r| leads(r, 1, &[(0, No), (55, Yes)])),
+            (Fails, "it takes over too late", |r| leads(r, 1, &[(0, No), (57, Yes)])),
             (Clean, "its campaign waits at a frozen member", |r| {
                 hit(r, Kind::Freeze);
-                leads(r, 1, &[(0, No), (28, Yes)]);
+                leads(r, 1, &[(0, No), (57, Yes)]);
             }),
             (Clean, "it waits for a lease of a minute", |r| {
                 lease_until(r, 70_000);
+                r.calls.last_mut().unwrap().ttl_s = 60;
                 leads(r, 1, &[(0, No), (71, Yes)]);
             }),
             (Fails, "the old leader keeps its lease, and does not act", |r| {
@@ -159,6 +161,10 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
             (Clean, "the election uses a timeout instead of a lease", |r| {
                 r.changes.clear();
                 leads(r, 1, &[(0, No), (50, Yes)]);
+            }),
+            (Clean, "the election uses a timeout, beside a registration with a short lease", |r| {
+                r.changes = vec![change("members/1", 5, 1000), change("members/1", 0, 15_000)];
+                leads(r, 1, &[(0, No), (35, Yes)]);
             }),
             (Fails, "it has no lease, and never takes over", |r| r.changes.clear()),
             (Clean, "the standby's probe gives no answer", |r| {
@@ -176,7 +182,7 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
             (Clean, "the cluster did not serve", |r| r.serving = vec![0..20_000, 115_000..END]),
             (Clean, "all keep-alives were withheld", |r| {
                 hit(r, Kind::WithholdKeepAlives);
-                leads(r, 1, &[(0, No), (33, Yes)]);
+                leads(r, 1, &[(0, No), (63, Yes)]);
             }),
         ],
     );
@@ -208,11 +214,17 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
             }),
             (Clean, "it backs off after an outage", |r| hit(r, Kind::Outage)),
             (Clean, "it waits for a lease to expire", |r| {
-                lease_until(r, 15_000);
+                r.course.asks_leads = true;
                 leads(r, 0, &[(0, Yes), (10, No)]);
+            }),
+            (Clean, "it waits for a lock", |r| {
+                r.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+                r.queues.insert(b"lock/".to_vec());
+                leads(r, 0, &[(0, No)]);
             }),
             (Fails, "a lease expires, but the application has a leader", |r| {
                 lease_until(r, 15_000);
+                r.course.asks_leads = true;
                 leads(r, 0, &[(0, Yes)]);
             }),
             (Clean, "another instance serves", |r| ready(r, [DOWN, UP])),
@@ -321,7 +333,7 @@ fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
 fn lab_delays_the_next_fault_until_the_application_failover_completes_or_times_out() {
     let pending = |mut record: Record| {
         record.faults[0].to = 17_000;
-        [20_000, 24_000, 30_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
+        [20_000, 50_000, 60_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
     };
     assert_eq!(pending(failover(Kind::CutOff)), [true, false, false]);
     assert_eq!(pending(no_leader()), [true, true, false]);
