@@ -70,6 +70,10 @@ pub enum Kind {
     ColdStart,
     /// Each write of one instance is lost once on its way to a member, and its connection is reset
     LoseRequest,
+    /// One instance of the application gets SIGTERM, and starts again after the takeover
+    StopInstance,
+    /// The key of one instance's lock or election is deleted, while its lease lives
+    DeleteKey,
 }
 
 /// Where a fault acts.
@@ -114,7 +118,9 @@ impl Kind {
             | Self::FreezeInstance
             | Self::CutOff
             | Self::ColdStart
-            | Self::LoseRequest => Group::Instances,
+            | Self::LoseRequest
+            | Self::StopInstance
+            | Self::DeleteKey => Group::Instances,
         }
     }
 
@@ -135,7 +141,12 @@ impl Kind {
     /// Whether the fault lasts until its instance loses its lease. A duration given by the user
     /// overrides this.
     pub fn has_goal(self) -> bool {
-        matches!(self, Self::KillInstance | Self::FreezeInstance | Self::CutOff)
+        self.keeps_instance_down() || matches!(self, Self::FreezeInstance | Self::CutOff)
+    }
+
+    /// Whether the instance stays down until the fault ends.
+    pub fn keeps_instance_down(self) -> bool {
+        matches!(self, Self::KillInstance | Self::StopInstance)
     }
 
     pub fn ends_tokens(self) -> bool {
@@ -184,9 +195,7 @@ impl Kind {
             Self::TransferLeadership | Self::Reset | Self::ExpireTokens | Self::ForgetTokens => 100,
             // An outage lasts longer than clients usually keep retrying.
             Self::Outage => 25_000,
-            Self::WithholdKeepAlives | Self::KillInstance | Self::FreezeInstance | Self::CutOff => {
-                120_000
-            }
+            _ if self == Self::WithholdKeepAlives || self.has_goal() => 120_000,
             // A cold start keeps the members down for longer than clients usually wait for their
             // first connection.
             Self::ColdStart => 12_000,
@@ -263,6 +272,10 @@ pub enum Hop {
 impl Fault {
     pub fn concerns(&self, member: usize) -> bool {
         !self.kind.has_goal() && self.member.is_none_or(|target| target == member)
+    }
+
+    pub fn hits(&self, id: InstanceId) -> bool {
+        self.instance == Some(id)
     }
 
     /// The target's name in the syntax of a request, such as `node2` or `2`.

@@ -16,16 +16,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a fault continues after the takeover or lease expiry. This is long enough to prove
 /// `two-leaders`.
 const AFTER_GOAL: Ms = probes::OVERLAP_MAX + 2000;
-/// How long a fault continues after the takeover if the instance was killed. This is shorter than
+/// How long a fault continues after the takeover if the instance is dead. This is shorter than
 /// `AFTER_GOAL`, because a dead instance cannot be a second leader.
 const AFTER_GOAL_IF_DEAD: Ms = 500;
 
 /// The reason why a lab with this `roster` cannot inject `kind`, or `None` if it can.
 pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
-    let is_played_by_proxy = matches!(kind, Kind::CutOff | Kind::LoseRequest);
+    let needs_process = !matches!(kind, Kind::CutOff | Kind::LoseRequest | Kind::DeleteKey);
     match roster {
         Roster::Whole => Some("faults that target application instances need --instances"),
-        Roster::Declared | Roster::Discovered if !is_played_by_proxy => Some(
+        Roster::Declared | Roster::Discovered if needs_process => Some(
             "this fault works only on instances that the lab started: use \
              `lab run --instances N -- COMMAND`",
         ),
@@ -81,11 +81,17 @@ fn choose(
     }
 }
 
+/// The member at which the application's leader has last renewed a lease.
+pub fn member_of_leader(record: &Record) -> Option<usize> {
+    let (leader, _) = record.numbered().find(|(_, instance)| instance.leads_now())?;
+    let mut renewals = record.calls.iter().rev().filter(|call| call.ttl_s > 0);
+    Some(renewals.find(|call| record.instance_of(&call.client) == Some(leader))?.member)
+}
+
 /// An active fault that targets an instance. Dropping it resumes any frozen processes.
 pub struct Strike<'s> {
     stage: &'s Stage,
     id: InstanceId,
-    kind: Kind,
     /// The instance's leases that expire if the fault lasts for its planned time.
     leases: BTreeSet<i64>,
     awaits_successor: bool,
@@ -96,7 +102,7 @@ pub struct Strike<'s> {
 
 impl<'s> Strike<'s> {
     /// Kills or freezes the instance of `fault`, as its kind requires. Cutting an instance off is
-    /// left to the proxy, and restarting it to the supervisor.
+    /// left to the proxy, and stopping or restarting it to the supervisor.
     ///
     /// `expiring` are the leases of all clients that could expire during `fault`.
     pub fn begin(stage: &'s Stage, fault: &Fault, expiring: &BTreeSet<i64>) -> Option<Self> {
@@ -111,8 +117,7 @@ impl<'s> Strike<'s> {
         let launch = instance.launch.clone();
         drop(record);
         let (kind, frozen_groups, survivors) = (fault.kind, BTreeSet::new(), BTreeSet::new());
-        let mut strike =
-            Self { stage, id, kind, leases, awaits_successor, frozen_groups, survivors };
+        let mut strike = Self { stage, id, leases, awaits_successor, frozen_groups, survivors };
         match (kind, launch) {
             (Kind::KillInstance | Kind::ColdStart, Some(launch)) => {
                 stage.record().instances[id.index()].end_life(stage.now());
@@ -164,20 +169,26 @@ impl<'s> Strike<'s> {
                 break;
             }
         }
-        let is_dead_and_replaced = self.kind == Kind::KillInstance
-            && stage.record().numbered().any(|(_, other)| other.leads_now());
+        let is_dead_and_replaced = {
+            let record = stage.record();
+            self.is_dead(&record) && record.numbered().any(|(_, other)| other.leads_now())
+        };
         let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
         sleep(Duration::from_millis(remaining)).await;
     }
 
-    /// Whether another instance has become the leader, and the faulty instance has lost a lease (if
-    /// it had any). A new leader alone is not enough, because a lock may change hands just as the
-    /// fault begins.
+    fn is_dead(&self, record: &Record) -> bool {
+        !record.instances[self.id.index()].is_running()
+    }
+
+    /// Whether another instance has become the leader, and the faulty instance is dead or has lost
+    /// a lease (if it had any). A new leader alone is not enough, because a lock may change hands
+    /// just as the fault begins.
     fn is_replaced(&self, record: &Record) -> bool {
         let has_ended = |lease| !record.ttls_s.contains_key(lease);
         self.awaits_successor
             && record.numbered().any(|(id, other)| id != self.id && other.leads_now())
-            && (self.leases.is_empty() || self.leases.iter().any(has_ended))
+            && (self.is_dead(record) || self.leases.is_empty() || self.leases.iter().any(has_ended))
     }
 
     pub fn note(&self) -> String {

@@ -58,6 +58,11 @@ impl Stage {
         self.active.borrow().iter().any(|fault| fault.kind == kind && fault.concerns(member))
     }
 
+    /// Waits until `holds` is true of the active faults.
+    pub async fn until_faults(&self, holds: impl Fn(&[Fault]) -> bool) {
+        drop(self.active.subscribe().wait_for(|active| holds(active)).await);
+    }
+
     /// The delay on `hop` for a connection from `process`, or `None` if a fault blocks it.
     pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
         let cuts_off = |fault: &Fault| {

@@ -2,6 +2,7 @@
 
 use super::fault::{DURATIONS, Fault, Kind, Ms, Request, member_name};
 use super::instance_faults::{self, Strike};
+use super::judge;
 use super::login::{self, Passwords};
 use super::members::Members;
 use super::monitor::{self, BUSY_DEADLINE};
@@ -165,7 +166,9 @@ impl Testbed {
             for watch in record.open_watches.values().filter(|watch| watch.created.is_some()) {
                 watches[watch.member] += 1;
             }
-            (most(&record.requests), most(&watches), most(&pinned_calls(&record, self.stage.now())))
+            let pinned = most(&pinned_calls(&record, self.stage.now()));
+            let of_leader = instance_faults::member_of_leader(&record).filter(|at| *at < size);
+            (most(&record.requests), most(&watches), of_leader.or(pinned))
         };
         let found = match target {
             "all" => return Ok(None),
@@ -291,10 +294,8 @@ impl Testbed {
         let strike = Strike::begin(&self.stage, &fault, &leases);
         begun.send(beginning.clone()).ok();
         if beginning.is_ok() {
-            let healed = async {
-                let mut active = self.stage.active.subscribe();
-                drop(active.wait_for(|all| all.iter().all(|other| other.id != fault.id)).await);
-            };
+            let healed =
+                self.stage.until_faults(|all| all.iter().all(|other| other.id != fault.id));
             let goal = async {
                 match strike.as_ref().filter(|_| fault.kind.has_goal() && fault.duration.is_none())
                 {
@@ -348,6 +349,7 @@ impl Testbed {
                 let request = MoveLeaderRequest { target_id: self.stage.record().ids[transferee] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
+            (Kind::DeleteKey, ..) => self.delete_keys(fault).await?,
             (kind, _, Some(passwords)) if kind.ends_tokens() => {
                 self.ask("/etcdserverpb.Auth/UserChangePassword", &passwords.renewal()).await?;
                 self.await_followers().await;
@@ -355,6 +357,23 @@ impl Testbed {
             }
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Deletes the keys by which the instance of `fault` holds or awaits a lock, and notes them.
+    async fn delete_keys(&self, fault: &Fault) -> Result<(), String> {
+        let (instance, limit) = (fault.instance, self.limit);
+        let keys = self.stage.review(move |record| judge::lock_keys(record, limit, instance)).await;
+        for key in &keys {
+            let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
+            self.ask(grpc::DELETE_RANGE, &delete).await?;
+        }
+        let names: Vec<String> = keys.iter().map(|key| judge::quoted(key)).collect();
+        self.stage.record().faults[fault.id].note = if keys.is_empty() {
+            "the instance had no lock with a lease".to_owned()
+        } else {
+            format!("deleted: {}", names.join(", "))
+        };
         Ok(())
     }
 
@@ -405,6 +424,7 @@ impl Testbed {
         }
         match fault.kind {
             Kind::Compact => self.compact().await,
+            Kind::DeleteKey => Ok(self.stage.record().faults[fault.id].note.clone()),
             Kind::LoseReply => {
                 let lost = std::mem::take(&mut self.stage.record().lost_replies);
                 Ok(format!("replies lost: {}", lost.len()))

@@ -166,13 +166,22 @@ impl Application {
         failure(self.end().await).map_or(Ok(()), Err)
     }
 
-    /// Sends SIGTERM to the process group, and SIGKILL after `EXIT_WITHIN`. Waits for the whole
-    /// group, because a shell exits before its children do.
-    pub async fn end(mut self) -> Option<ExitStatus> {
-        let group = self.process.pid();
+    /// Like [`stop`](Self::stop), for a command whose work is over.
+    pub async fn end(self) -> Option<ExitStatus> {
+        self.end_life();
+        self.stop(EXIT_WITHIN).await
+    }
+
+    fn end_life(&self) {
         if let Role::Instance(id, _) = &self.role {
             self.stage.record().instances[id.index()].end_life(self.stage.now());
         }
+    }
+
+    /// Sends SIGTERM to the process group, and SIGKILL after `grace`. Waits for the whole group,
+    /// because a shell exits before its children do.
+    pub async fn stop(mut self, grace: Duration) -> Option<ExitStatus> {
+        let group = self.process.pid();
         kill_process_group(group, Signal::TERM).ok();
         let emptied = async {
             while matches!(self.process.try_wait(), Ok(None))
@@ -181,10 +190,11 @@ impl Application {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(EXIT_WITHIN, emptied).await.is_err() {
+        if timeout(grace, emptied).await.is_err() {
             kill_process_group(group, Signal::KILL).ok();
         }
         self.is_over = true;
+        self.end_life();
         self.release();
         let drained = async {
             while !self.readers.iter().all(JoinHandle::is_finished) {

@@ -99,6 +99,11 @@ impl<'r> LeasedKeys<'r> {
         }
         Self { leases, all }
     }
+
+    /// The client that has last renewed the lease of `key`.
+    pub fn owner(&self, key: &LeasedKey) -> Option<&'r str> {
+        Some(&self.leases.get(&key.put.lease)?.renewed.client)
+    }
 }
 
 fn lease<'r>(case: &Case<'r>, mut calls: Vec<&'r Call>) -> Option<Lease<'r>> {

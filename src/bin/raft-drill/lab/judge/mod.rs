@@ -121,6 +121,22 @@ pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
     }
 }
 
+/// The keys by which `instance` holds or awaits a lock. If no other client is known to contend for
+/// any, these are all leased keys that the instance has created under a comparison.
+pub fn lock_keys(record: &Record, limit: Ms, instance: Option<InstanceId>) -> Vec<Vec<u8>> {
+    let case = Case::new(record, limit);
+    let leased_keys = LeasedKeys::new(&case);
+    let is_own = |client: &str| record.instance_of(client) == instance;
+    let mut contenders = case.present_contenders(&leased_keys);
+    contenders.retain(|contender| is_own(contender.client));
+    if !contenders.is_empty() {
+        return contenders.iter().map(|contender| contender.key.to_vec()).collect();
+    }
+    let guarded = leased_keys.all.iter().filter(|key| key.is_guarded && key.end.is_none());
+    let owned = guarded.filter(|key| leased_keys.owner(key).is_some_and(is_own));
+    owned.map(|key| key.put.key.clone()).collect()
+}
+
 /// Whether the cluster served for less than half of the fault period, not counting planned outages.
 /// Such a run cannot pass.
 pub fn is_starved(record: &Record) -> bool {

@@ -39,6 +39,7 @@ pub struct View {
 /// A key that holds a lock, or queues for it.
 pub(super) struct Contender<'r> {
     pub client: &'r str,
+    pub key: &'r [u8],
     pub lock: &'r [u8],
     pub holds: bool,
 }
@@ -58,7 +59,7 @@ impl<'r> Case<'r> {
             let lock = if leased_key.is_queued { directory(key) } else { key };
             let holds = taken.insert(lock);
             if leased_key.is_queued || leased_key.is_guarded && users[key].len() > 1 {
-                contenders.push(Contender { client, lock, holds });
+                contenders.push(Contender { client, key, lock, holds });
             }
         }
         contenders
@@ -108,7 +109,7 @@ pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View>
             view.leases.insert(format!("{id:x}"), lease.renewed.ttl_s);
         });
     }
-    for Contender { client, lock, holds } in case.present_contenders(&leased_keys) {
+    for Contender { client, lock, holds, .. } in case.present_contenders(&leased_keys) {
         edit(client, &mut |view| {
             view.locks.entry(quoted(lock)).or_insert(holds);
         });

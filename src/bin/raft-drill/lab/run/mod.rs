@@ -217,7 +217,7 @@ impl RunArgs {
 fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String> {
     let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
     let (mut steps, mut omitted) = (Vec::new(), Vec::new());
-    for step in &scenario.steps {
+    for step in scenario.steps_for(instances) {
         let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
         let lack = lacks_standby.then_some("a fault that targets a standby needs two instances");
         match testbed.obstacle(step.kind).or(lack) {

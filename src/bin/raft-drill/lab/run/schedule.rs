@@ -20,8 +20,8 @@ const LOCK_RELEASED_WITHIN: Ms = 3000;
 /// etcd's Go client, 60 s.
 const WITHHOLDING_MIN: Ms = 66_000;
 /// The faults that the scenario `usual` omits to save time. To a client, they look the same as
-/// faults that the scenario includes.
-const RARE: [Kind; 7] = [
+/// faults that the scenario includes, or they need an operator's mistake.
+const RARE: [Kind; 8] = [
     Kind::Freeze,
     Kind::LoseDisk,
     Kind::TransferLeadership,
@@ -29,6 +29,19 @@ const RARE: [Kind; 7] = [
     Kind::Bridge,
     Kind::PeerDelay,
     Kind::ClientDelay,
+    Kind::DeleteKey,
+];
+/// The further faults that `usual` omits for several instances, to stay within three minutes. The
+/// remaining faults reveal the same mistakes of an election.
+const RARE_WITH_INSTANCES: [Kind; 8] = [
+    Kind::Stop,
+    Kind::Partition,
+    Kind::LoseQuorum,
+    Kind::Reset,
+    Kind::Silent,
+    Kind::WithholdKeepAlives,
+    Kind::ColdStart,
+    Kind::LoseRequest,
 ];
 const TARGETS: [&str; 6] = ["leader", "follower", "busiest", "watched", "pinned", "all"];
 const INSTANCE_TARGETS: [&str; 2] = ["leader", "standby"];
@@ -39,6 +52,15 @@ pub struct Step {
     pub kind: Kind,
     pub target: Option<String>,
     duration: Option<Ms>,
+    pub origin: Origin,
+}
+
+/// How a fault has come into a scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Named,
+    Usual,
+    Group,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +71,17 @@ pub struct Scenario {
     /// Whether the steps are played in the listed order. This matters for faults of instances,
     /// where each affects the next.
     pub is_ordered: bool,
+}
+
+impl Scenario {
+    /// The faults for a lab with this many `instances`.
+    pub fn steps_for(&self, instances: usize) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(move |step| {
+            instances < 2
+                || step.origin != Origin::Usual
+                || !RARE_WITH_INSTANCES.contains(&step.kind)
+        })
+    }
 }
 
 impl std::str::FromStr for Scenario {
@@ -95,6 +128,7 @@ fn group(name: &str) -> Option<Vec<Step>> {
         kind: *kind,
         target: target.map(str::to_owned),
         duration: None,
+        origin: if name == "usual" { Origin::Usual } else { Origin::Group },
     };
     let steps = Kind::value_variants().iter().filter(has).map(|kind| step(kind, None));
     let steps: Vec<_> =
@@ -123,7 +157,8 @@ impl std::str::FromStr for Step {
             _ => Err("invalid fault: write FAULT:TARGET:DURATION, as in kill:node1:30s".to_owned()),
         };
         checked.map_err(|why| format!("{text}: {why}"))?;
-        Ok(Self { kind, target: parts.get(1).map(|target| (*target).to_owned()), duration })
+        let target = parts.get(1).map(|target| (*target).to_owned());
+        Ok(Self { kind, target, duration, origin: Origin::Named })
     }
 }
 
@@ -208,7 +243,7 @@ enum Phase {
 /// Chooses the order, targets and durations of a scenario's faults (`steps`). `limit` is the
 /// recovery timeout.
 pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Request> {
-    let ranked = steps.iter().enumerate().map(|(at, Step { kind, target, duration })| {
+    let ranked = steps.iter().enumerate().map(|(at, Step { kind, target, duration, .. })| {
         let repetition = steps[..at].iter().filter(|earlier| earlier.kind == *kind).count() as u64;
         // Use a fixed algorithm, because `StdRng` may change its sequence between releases of rand.
         let fault_seed = seed.rotate_left(32) ^ (*kind as u64) << 16 ^ repetition;
@@ -222,6 +257,7 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
             Kind::ColdStart => Phase::ColdStart,
             _ if target.as_deref() == Some("standby") => Phase::Standby,
             Kind::CutOff => Phase::LeaderCutOff,
+            Kind::StopInstance => Phase::Late,
             Kind::KillInstance | Kind::FreezeInstance => {
                 let is_first = (*kind == Kind::KillInstance) == (seed % 2 == 1);
                 if is_first { Phase::FirstTakeover } else { Phase::LastTakeover }
@@ -309,6 +345,20 @@ mod tests {
     }
 
     #[test]
+    fn usual_scenario_is_shorter_for_several_instances_but_keeps_named_faults() {
+        let kinds = |name: &str, instances| {
+            let scenario: Scenario = name.parse().unwrap();
+            let kinds = scenario.steps_for(instances).map(|step| step.kind);
+            kinds.filter(|kind| !kind.ends_tokens()).map(Kind::name).collect::<Vec<_>>().join(" ")
+        };
+        let short = "kill outage lose-reply compact kill-instance freeze-instance cut-off \
+                     stop-instance cut-off";
+        assert_eq!(kinds("usual", 2), short);
+        assert_eq!(kinds("usual,silent", 2), format!("{short} silent"));
+        assert!(kinds("usual", 1).contains("silent") && kinds("all", 2).contains("silent"));
+    }
+
+    #[test]
     fn scenario_accepts_hand_over_as_a_synonym_of_transfer_leadership() {
         let faults = planned("transfer-leadership:node2", 1);
         assert_eq!(faults[0].kind, Kind::TransferLeadership);
@@ -346,7 +396,7 @@ mod tests {
     fn scenario_parser_accepts_valid_steps_and_rejects_invalid_ones() {
         let count = |name: &str| name.parse::<Scenario>().map(|scenario| scenario.steps.len()).ok();
         let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
-        assert_eq!(names.map(count), [3, 2, 6, 1, 7].map(Some));
+        assert_eq!(names.map(count), [3, 2, 6, 1, 9].map(Some));
         assert_eq!(count("none"), Some(0));
         let wrong = "kill,all-of-it  kill: kill:all outage:node1 usual:leader usual:5s none,kill \
                      kill:30 kill:5ms kill:61m kill:5s:node1 kill:standby cut-off:node1 cut-off:0";

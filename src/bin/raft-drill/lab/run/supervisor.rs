@@ -33,17 +33,26 @@ impl Supervisor<'_> {
         let name = if is_numbered { id.to_string() } else { "the command".to_owned() };
         loop {
             let began = stage.now();
-            match self.launcher.start(self.command, is_numbered.then_some(id)) {
-                Ok(started) => slot.insert(started).exited().await,
+            let running = match self.launcher.start(self.command, is_numbered.then_some(id)) {
+                Ok(started) => slot.insert(started),
                 Err(why) => return Ending::Failure(format!("{name} {why}")),
-            }
+            };
+            let stops = |fault: &Fault| fault.kind == Kind::StopInstance && fault.hits(id);
+            let is_stopped = tokio::select! {
+                () = running.exited() => false,
+                () = stage.until_faults(|active| active.iter().any(stops)) => true,
+            };
             let exited = stage.now();
-            let failure =
-                failure(slot.take().expect("the slot holds the exited command").end().await);
-            if is_caused_by_lab(&stage.record(), id, began, exited, self.limit) {
-                let keeps_dead =
-                    |fault: &Fault| fault.kind == Kind::KillInstance && fault.instance == Some(id);
-                drop(stage.active.subscribe().wait_for(|all| !all.iter().any(keeps_dead)).await);
+            let application = slot.take().expect("the slot holds the command");
+            let failure = if is_stopped {
+                application.stop(Duration::from_millis(self.limit)).await;
+                None
+            } else {
+                failure(application.end().await)
+            };
+            if is_stopped || is_caused_by_lab(&stage.record(), id, began, exited, self.limit) {
+                let keeps_down = |fault: &Fault| fault.kind.keeps_instance_down() && fault.hits(id);
+                stage.until_faults(|active| !active.iter().any(keeps_down)).await;
             } else if let Some(ending) = self.account(&name, exited, failure.as_deref()) {
                 return ending;
             }
@@ -77,7 +86,7 @@ impl Supervisor<'_> {
 fn is_caused_by_lab(record: &Record, id: InstanceId, began: Ms, exited: Ms, limit: Ms) -> bool {
     let was_served =
         record.instances.get(id.index()).and_then(|instance| instance.life_at(began)?.served);
-    record.faults.iter().filter(|fault| fault.instance == Some(id)).any(|fault| {
+    record.faults.iter().filter(|fault| fault.hits(id)).any(|fault| {
         let is_killed = began <= fault.from && (!fault.ended || exited <= fault.to);
         let is_cold = (fault.from..fault.to + limit).contains(&began) && was_served.is_none();
         match fault.kind {

@@ -4,10 +4,11 @@ use super::work::stopped;
 use super::{call, change, process, read, record, watch};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::finding::Rule;
+use crate::lab::instance::InstanceId;
 use crate::lab::judge::recovery::{harm, is_pending};
-use crate::lab::judge::{judge, processes};
+use crate::lab::judge::{judge, lock_keys, processes};
 use crate::lab::record::Record;
-use crate::lab::traffic::{Call, Ending, Method};
+use crate::lab::traffic::{Call, Ending, Method, Write};
 use serde_json::json;
 
 const LIMIT: Ms = 11_000;
@@ -99,4 +100,21 @@ fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
         (&views[0], &views[1]["is_absent"], &views[2]),
         (&healthy, &json!(true), &json!(null))
     );
+}
+
+#[test]
+fn delete_key_fault_takes_the_key_of_a_lock_and_spares_a_registration() {
+    let keys = |queue: &str, is_guarded, instance| {
+        let mut record = Record { queues: [queue.into()].into(), ..overdue_lease(60) };
+        record.changes = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
+        let write = Some(Write { is_guarded, ..Write::default() });
+        record.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });
+        process(&mut record, "", "app", 0..60_000);
+        record.processes[0].instance = Some(InstanceId::FIRST);
+        let keys = lock_keys(&record, LIMIT, Some(InstanceId::from_index(instance)));
+        String::from_utf8(keys.join(&b' ')).unwrap()
+    };
+    assert_eq!(keys("s/", true, 0), "s/a");
+    assert_eq!(keys("other/", true, 0), "leader");
+    assert_eq!([keys("other/", false, 0), keys("s/", true, 1)], [""; 2]);
 }
