@@ -2,7 +2,7 @@
 
 use super::application::procfs::{self, Status};
 use super::fault::{Fault, Kind, Ms};
-use super::instance::{Instance, InstanceId, Launch, Roster};
+use super::instance::{InstanceId, Launch, Roster};
 use super::judge::{self, LockQueue, probes};
 use super::record::Record;
 use super::stage::Stage;
@@ -36,7 +36,17 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
 /// The instance that `target` names.
 pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
     let queue = stage.review(move |record| judge::lock_queue(record, limit)).await;
-    choose(&stage.record(), target, &queue, stage.is_scheduled)
+    choose(&stage.record(), target, &queue, stage.now(), stage.is_scheduled)
+}
+
+/// The instance that leads. The holder of a lock decides if the application does not say, or if
+/// several instances acknowledge writes.
+fn leader(record: &Record, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
+    let leaders = record.leaders(now);
+    let is_decisive = |holder: &InstanceId| {
+        !record.course.asks_leads && (!record.course.asks_write || leaders.contains(holder))
+    };
+    queue.holder.filter(is_decisive).or(leaders.first().copied())
 }
 
 /// Resolves `target` to a running instance. If no leader is known and `may_guess` is set, the first
@@ -45,18 +55,13 @@ fn choose(
     record: &Record,
     target: &str,
     queue: &LockQueue,
+    now: Ms,
     may_guess: bool,
 ) -> Result<InstanceId, String> {
     let running = || record.numbered().filter(|(_, instance)| instance.is_running());
-    // If two instances claim to lead, pick the more recent claim: that instance holds the lock.
-    let leading_since =
-        |instance: &Instance| instance.leads.periods.last().map(|period| period.first.start);
-    let asked = running()
-        .filter(|(_, instance)| instance.leads_now())
-        .max_by_key(|(_, instance)| leading_since(instance));
-    let leader = if record.course.asks_leads { asked.map(|(id, _)| id) } else { queue.holder };
+    let leader = leader(record, queue, now);
     let leader = leader.or(running().map(|(id, _)| id).next().filter(|_| may_guess));
-    let advice = if record.course.asks_leads { "" } else { "give the lab --leads, or " };
+    let advice = if record.course.knows_leader() { "" } else { "give the lab --leads, or " };
     let unknown = || format!("no instance is known to lead: {advice}name an instance's number");
     match target {
         "leader" => leader.ok_or_else(unknown),
@@ -82,8 +87,8 @@ fn choose(
 }
 
 /// The member at which the application's leader has last renewed a lease.
-pub fn member_of_leader(record: &Record) -> Option<usize> {
-    let (leader, _) = record.numbered().find(|(_, instance)| instance.leads_now())?;
+pub fn member_of_leader(record: &Record, now: Ms) -> Option<usize> {
+    let leader = *record.leaders(now).first()?;
     let mut renewals = record.calls.iter().rev().filter(|call| call.ttl_s > 0);
     Some(renewals.find(|call| record.instance_of(&call.client) == Some(leader))?.member)
 }
@@ -208,7 +213,8 @@ impl Drop for Strike<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::instance::Answer;
+    use crate::lab::instance::{Answer, Instance};
+    use crate::lab::ledger::Reply;
 
     #[test]
     fn fault_target_resolves_to_the_leader_a_standby_or_a_numbered_instance() {
@@ -218,7 +224,8 @@ mod tests {
         let chosen = |record: &Record, holder, may_guess| {
             let queue = LockQueue { holder, waiters: Vec::new() };
             ["leader", "standby", "2", "3", "node1"].map(|target| {
-                choose(record, target, &queue, may_guess).map_or("-".to_owned(), InstanceId::number)
+                choose(record, target, &queue, 0, may_guess)
+                    .map_or("-".to_owned(), InstanceId::number)
             })
         };
         assert_eq!(chosen(&record, None, false), ["-", "-", "2", "-", "-"]);
@@ -229,6 +236,29 @@ mod tests {
         assert_eq!(chosen(&record, second, false)[..2], ["1", "2"]);
         record.instances[1].leads.add(5..6, Answer::Yes, String::new());
         assert_eq!(chosen(&record, None, false)[..2], ["2", "1"]);
+    }
+
+    #[test]
+    fn without_leads_the_leader_is_the_instance_that_acknowledges() {
+        let [first, second] = [0, 1].map(InstanceId::from_index);
+        let mut record = Record { instances: vec![Instance::default(); 2], ..Record::default() };
+        record.instances.iter_mut().for_each(|instance| instance.begin_life(0));
+        record.course.asks_write = true;
+        for (id, at) in [(first, 1000), (second, 2000)] {
+            let index = record.ledger.send(id, at);
+            record.ledger.entries[index].reply = Reply::Acknowledged(at);
+        }
+        let chosen = |record: &Record, holder, now| {
+            leader(record, &LockQueue { holder, waiters: Vec::new() }, now)
+        };
+        assert_eq!(chosen(&record, Some(first), 3500), Some(second));
+        assert_eq!(chosen(&record, Some(first), 9000), None);
+        assert_eq!(chosen(&record, Some(second), 2500), Some(second), "both acknowledge");
+        assert_eq!(chosen(&record, None, 2500), Some(first));
+        record
+            .faults
+            .push(Fault { instance: Some(first), ..Fault::sample(Kind::CutOff, None, 0, 1) });
+        assert_eq!(chosen(&record, None, 2500), Some(second), "the faults take turns");
     }
 
     #[test]
@@ -261,7 +291,7 @@ mod tests {
             (vec![], second),
         ] {
             let queue = LockQueue { holder: Some(leader), waiters };
-            assert_eq!(choose(&record, "standby", &queue, false), Ok(standby), "{queue:?}");
+            assert_eq!(choose(&record, "standby", &queue, 0, false), Ok(standby), "{queue:?}");
         }
     }
 }

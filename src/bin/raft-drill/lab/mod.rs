@@ -2,7 +2,8 @@
 //!
 //! - `setup` starts the cluster's `members` as processes, behind the `proxy`.
 //! - `testbed` injects each `fault`, on a request to the `server` or on the schedule of a `run`.
-//! - `record` stores probe results (`application`), traffic (`wire`) and cluster state (`monitor`).
+//! - `record` stores probe results and the `ledger` of writes (`application`), traffic (`wire`) and
+//!   cluster state (`monitor`).
 //! - `judge` checks the record, and creates a `finding` for each mistake of the application.
 //! - `verdict` decides whether the run passed, and `report` presents the result.
 
@@ -12,6 +13,7 @@ mod finding;
 mod instance;
 mod instance_faults;
 mod judge;
+mod ledger;
 mod load;
 mod login;
 mod members;
@@ -38,8 +40,8 @@ use raft_node::cli::client::TlsFlags;
 use report::Report;
 use setup::{Mode, Setup};
 use std::process::ExitCode;
-use tokio::signal::unix::{SignalKind, signal};
 use verdict::Outcome;
+use waiting::interruption;
 
 const USUAL_URL: &str = "http://127.0.0.1:2378";
 
@@ -145,6 +147,9 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
         lab.print_exports();
         output::line(&format!("The lab is ready at {}", lab.url));
         interrupted.await;
+        stage.record().end = stage.now();
+        lab.site.testbed.heal();
+        lab.site.conclude_writes().await?;
         let mut record = stage.record().clone();
         record.close(stage.now());
         Ok::<_, String>(record)
@@ -154,19 +159,4 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
         Report::of_open_lab(&record, &verdict).print();
     }
     Ok(())
-}
-
-/// Returns a future that completes on the first SIGINT, SIGTERM or SIGHUP.
-fn interruption() -> Result<impl Future<Output = ()>, String> {
-    let listen = |kind| signal(kind).map_err(|why| why.to_string());
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    let mut hangup = listen(SignalKind::hangup())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
-    })
 }

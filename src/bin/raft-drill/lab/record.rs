@@ -4,10 +4,12 @@
 use super::fault::{Fault, Kind, Ms};
 use super::finding::Finding;
 use super::instance::{Answer, Instance, InstanceId, Period, Question, Roster};
+use super::ledger::Ledger;
 use super::secrets::Secrets;
 use super::times::Times;
 use super::traffic::{Call, Change, Connection, Keys, Watch};
 use serde::Serialize;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,6 +51,7 @@ pub struct Record {
 
     pub roster: Roster,
     pub instances: Vec<Instance>,
+    pub ledger: Ledger,
 
     /// The number of requests that each member has received since the latest fault began.
     pub requests: Vec<u64>,
@@ -102,6 +105,8 @@ pub struct Course {
     pub needs_login: bool,
     pub asks_ready: bool,
     pub asks_leads: bool,
+    pub asks_write: bool,
+    pub asks_read: bool,
     /// Whether `--change-watched` is set. The lab then changes watched keys from the first fault
     /// on.
     pub changes_watched: bool,
@@ -121,6 +126,13 @@ pub struct Course {
     /// Whether a signal stopped the lab before the run was complete.
     pub is_interrupted: bool,
     pub notes: Vec<String>,
+}
+
+impl Course {
+    /// Whether the application itself tells the lab which instance leads.
+    pub fn knows_leader(&self) -> bool {
+        self.asks_leads || self.asks_write
+    }
 }
 
 /// A local process of the application. All callers on one remote host count as one process.
@@ -168,6 +180,26 @@ impl Record {
             .iter()
             .enumerate()
             .map(|(index, instance)| (InstanceId::from_index(index), instance))
+    }
+
+    /// The running instances that lead at `now`, the likeliest first.
+    ///
+    /// With `--leads`, these say yes, and the latest claim comes first, because it holds the lock.
+    /// Otherwise they have just acknowledged a write. If several have, the faults take them in turn.
+    pub fn leaders(&self, now: Ms) -> Vec<InstanceId> {
+        let running = self.numbered().filter(|(_, instance)| instance.is_running());
+        if self.course.asks_leads {
+            let mut leaders: Vec<_> =
+                running.filter(|(_, instance)| instance.leads_now()).collect();
+            let since = |instance: &Instance| Some(instance.leads.periods.last()?.first.start);
+            leaders.sort_by_key(|(_, instance)| Reverse(since(instance)));
+            return leaders.into_iter().map(|(id, _)| id).collect();
+        }
+        let acknowledgers = self.ledger.acknowledgers(now);
+        let mut leaders: Vec<_> =
+            running.map(|(id, _)| id).filter(|id| acknowledgers.contains(id)).collect();
+        leaders.sort_by_key(|id| self.faults.iter().rposition(|fault| fault.hits(*id)));
+        leaders
     }
 
     /// The instance's name in reports.

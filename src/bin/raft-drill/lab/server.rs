@@ -1,5 +1,6 @@
 //! The lab's page and its JSON API, and the client of `lab fault`.
 
+use super::application::workload::Workload;
 use super::fault::{Fault, Kind, Request, member_name};
 use super::judge::{probes, processes, warm_up};
 use super::load::Load;
@@ -61,6 +62,7 @@ const FILES: &[(&str, &str)] = files![
 #[derive(Clone)]
 pub struct Site {
     pub testbed: Arc<Testbed>,
+    pub workload: Option<Arc<Workload>>,
     pub load: Load,
     pub endpoints: Vec<String>,
     /// The advertised host name.
@@ -73,6 +75,16 @@ pub struct Site {
 }
 
 impl Site {
+    /// Audits the writes of a run that has ended. A further signal cuts the audit short.
+    pub async fn conclude_writes(&self) -> Result<(), String> {
+        let Some(workload) = &self.workload else { return Ok(()) };
+        let interrupted = waiting::interruption()?;
+        tokio::select! {
+            () = workload.conclude() => Ok(()),
+            () = interrupted => Err("the last read was interrupted".to_owned()),
+        }
+    }
+
     pub fn router(self) -> axum::Router {
         let mut router = axum::Router::new()
             .route("/api/state", get(state))
@@ -236,6 +248,9 @@ async fn conclude(site: &Site, format: Format) -> Response {
     }
     if let Err(why) = waiting::for_verdict(stage, standard.limit).await {
         return refusal(StatusCode::SERVICE_UNAVAILABLE, &why);
+    }
+    if let Some(workload) = &site.workload {
+        workload.audit().await;
     }
     let judge = move |record: &Record| {
         let verdict = verdict::decide(record, &standard);

@@ -2,6 +2,7 @@
 
 use super::application::ApplicationArgs;
 use super::application::command::{Environment, Launcher};
+use super::application::workload::Workload;
 use super::instance::{Instance, InstanceId, Question, Roster};
 use super::load::Load;
 use super::login::{self, Passwords};
@@ -119,6 +120,8 @@ impl Setup {
         }
         record.course.asks_ready = application.ready.is_some();
         record.course.asks_leads = application.leads.is_some();
+        record.course.asks_write = application.write.is_some();
+        record.course.asks_read = application.read.is_some();
         drop(record);
         Arc::new(stage)
     }
@@ -219,15 +222,15 @@ impl Setup {
         member.variables.extend(self.variables.iter().cloned());
     }
 
-    /// Starts the probes. They get a separate load balancer, which client faults do not affect.
+    /// Starts the probes and the writes. They get a separate load balancer, which client faults do not affect.
     fn probe(
         &self,
         stage: &Arc<Stage>,
         routes: Vec<Route>,
         environment: impl FnOnce(&[String], String) -> Environment,
-    ) -> Result<(), String> {
+    ) -> Result<Option<Arc<Workload>>, String> {
         if !self.application.has_probes() {
-            return Ok(());
+            return Ok(None);
         }
         if stage.record().roster == Roster::Whole {
             stage.record().instances[0].begin_life(stage.now());
@@ -237,7 +240,7 @@ impl Setup {
         let environment = environment(&vec![address.clone(); stage.size], address);
         tokio::spawn(balancer::serve(port, routes, stage.clone()));
         let launcher = Arc::new(Launcher { stage: stage.clone(), environment, is_quiet: true });
-        let ApplicationArgs { ready, leads, .. } = &self.application;
+        let ApplicationArgs { ready, leads, write, read, .. } = &self.application;
         for id in (0..stage.record().instances.len()).map(InstanceId::from_index) {
             for (probe, question) in [(ready, Question::Ready), (leads, Question::Leads)] {
                 if let Some(probe) = probe.clone() {
@@ -245,7 +248,8 @@ impl Setup {
                 }
             }
         }
-        Ok(())
+        let limit = self.application.standard().limit;
+        Ok(write.clone().map(|write| Workload::start(launcher, write, read.clone(), limit)))
     }
 
     pub async fn start(&self, stage: Arc<Stage>, mode: Mode) -> Result<Lab, String> {
@@ -289,14 +293,15 @@ impl Setup {
         let standard = self.application.standard();
         let testbed =
             Testbed::start(stage.clone(), members, passwords.clone(), standard.limit).await?;
-        self.probe(&stage, probe_routes, variables)?;
+        let workload = self.probe(&stage, probe_routes, variables)?;
 
         let dialling = tls.map(|tls| tls.dialling()).transpose()?;
         let (host, load) = (self.advertise.clone().unwrap_or_default(), Load::default());
         tokio::spawn(load.clone().run(stage, targets, dialling, passwords));
         let has_schedule = matches!(mode, Mode::Run { has_schedule: true, .. });
         let application = Arc::default();
-        let site = Site { testbed, load, endpoints, host, has_schedule, standard, application };
+        let site =
+            Site { testbed, workload, load, endpoints, host, has_schedule, standard, application };
         tokio::spawn(axum::serve(listener, site.clone().router()).into_future());
         Ok(Lab { site, url: format!("{lab_url}/"), environment })
     }

@@ -167,7 +167,8 @@ impl Testbed {
                 watches[watch.member] += 1;
             }
             let pinned = most(&pinned_calls(&record, self.stage.now()));
-            let of_leader = instance_faults::member_of_leader(&record).filter(|at| *at < size);
+            let of_leader = instance_faults::member_of_leader(&record, self.stage.now())
+                .filter(|at| *at < size);
             (most(&record.requests), most(&watches), of_leader.or(pinned))
         };
         let found = match target {

@@ -1,9 +1,11 @@
-//! Waits for the application to recover, before the next fault and before the verdict.
+//! Waits for the application to recover, before the next fault and before the verdict, and for a
+//! signal.
 
 use super::fault::Ms;
 use super::judge::{backoff_end, recovery};
 use super::stage::Stage;
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 /// After the last fault, a run continues for the recovery timeout plus this margin.
@@ -39,4 +41,19 @@ pub async fn for_verdict(stage: &Stage, limit: Ms) -> Result<(), String> {
         sleep(REVIEW_INTERVAL).await;
     }
     for_recovery(stage, limit).await
+}
+
+/// Returns a future that completes on the first SIGINT, SIGTERM or SIGHUP.
+pub fn interruption() -> Result<impl Future<Output = ()>, String> {
+    let listen = |kind| signal(kind).map_err(|why| why.to_string());
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut hangup = listen(SignalKind::hangup())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    })
 }

@@ -1,19 +1,24 @@
-//! Runs the user's commands: the application, the probe scripts and the `--verify` script.
+//! Runs the user's commands: the application, and the scripts of the probes and of `--verify`.
 
 use super::procfs::{self, TOKEN_VARIABLE};
 use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE};
+use crate::lab::ledger::{Number, WRITE_VARIABLE};
 use crate::lab::stage::Stage;
 use crate::shared::launch::Process;
+use futures_util::future::try_join;
 use rustix::process::{
     Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
 };
 use std::ffi::OsStr;
 use std::io::{self, BufRead as _, BufReader, PipeReader, Read as _, Write};
 use std::os::unix::process::CommandExt as _;
+use std::pin::pin;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
 const EXIT_WITHIN: Duration = Duration::from_secs(5);
@@ -26,6 +31,7 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 /// The maximum number of output lines that the record keeps.
 const LINES_MAX: usize = 200_000;
 const COLUMNS_MAX: usize = 200;
+const CAPTURED_BYTES_MAX: u64 = 16 << 20;
 
 /// The variables that tell the application how to reach the lab.
 pub type Environment = Vec<(&'static str, String)>;
@@ -73,13 +79,56 @@ impl Launcher {
 
     /// Runs a probe's `script`. Its output is discarded, and its calls are not recorded.
     pub async fn probe(&self, script: &str, id: InstanceId) -> Result<ExitStatus, String> {
-        let mut command = Command::new("sh");
-        command.args(["-c", script]).env(NUMBER_VARIABLE, id.number());
-        let mut shell = self.spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))?;
+        let mut command = shell(script, id);
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        self.run_aside(command).await
+    }
+
+    /// Like [`probe`](Self::probe), but returns the output of a script that succeeds. The error
+    /// quotes the script's last complaint.
+    pub async fn capture(
+        &self,
+        script: &str,
+        id: InstanceId,
+        number: Option<Number>,
+    ) -> Result<Vec<u8>, String> {
+        let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
+        let ((from_output, to_output), (from_errors, to_errors)) = (pipe()?, pipe()?);
+        let mut command = shell(script, id);
+        command.envs(number.map(|number| (WRITE_VARIABLE, number.to_string())));
+        command.stdout(to_output).stderr(to_errors);
+        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let status = {
+            let reading =
+                try_join(collect(from_output, &mut output), collect(from_errors, &mut errors));
+            let (mut reading, mut running) = (pin!(reading), pin!(self.run_aside(command)));
+            tokio::select! {
+                read = &mut reading => {
+                    read?;
+                    running.await?
+                }
+                status = &mut running => {
+                    timeout(DRAIN_WITHIN, reading).await.ok().transpose()?;
+                    status?
+                }
+            }
+        };
+        let Some(how) = failure(Some(status)) else { return Ok(output) };
+        let errors = self.stage.record().secrets.redact(&String::from_utf8_lossy(&errors));
+        let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
+        Err(how
+            + &complaint.map(|line| format!(" ({})", printable(line.trim()))).unwrap_or_default())
+    }
+
+    /// Runs a command whose calls to the cluster are not the application's.
+    async fn run_aside(&self, mut command: Command) -> Result<ExitStatus, String> {
+        let mut shell = self.spawn(&mut command)?;
+        // The command owns this process's ends of the pipes, which would keep them open.
+        drop(command);
         self.stage.record().probes.insert(shell.group());
         shell.role = Role::Probe;
         shell.exited().await;
-        shell.end().await.ok_or_else(|| "could not get the probe script's exit status".to_owned())
+        shell.end().await.ok_or_else(|| "could not get the script's exit status".to_owned())
     }
 
     fn spawn(&self, command: &mut Command) -> Result<Application, String> {
@@ -119,6 +168,23 @@ impl Launcher {
             }
         })
     }
+}
+
+fn shell(script: &str, id: InstanceId) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).env(NUMBER_VARIABLE, id.number());
+    command
+}
+
+/// Reads `pipe` to its end. Too much output is an error, because a cut would look like lost writes.
+async fn collect(pipe: PipeReader, bytes: &mut Vec<u8>) -> Result<(), String> {
+    let unreadable = |why| format!("has unreadable output: {why}");
+    let pipe = Receiver::from_owned_fd(pipe.into()).map_err(unreadable)?;
+    let length = pipe.take(CAPTURED_BYTES_MAX + 1).read_to_end(bytes).await.map_err(unreadable)?;
+    if length as u64 > CAPTURED_BYTES_MAX {
+        return Err(format!("printed more than {} MiB", CAPTURED_BYTES_MAX >> 20));
+    }
+    Ok(())
 }
 
 /// The beginning of `line`, without colours and other control characters.

@@ -1,8 +1,11 @@
-//! The application under test: its command-line options, its `command`, and each `probe` of it.
+//! The application under test: its command-line options, its `command`, each `probe` of it, and
+//! the `workload` that the lab stores through it.
 
 pub mod command;
+mod numbers;
 pub mod probe;
 pub mod procfs;
+pub mod workload;
 
 use super::finding::Rule;
 use super::instance::{InstanceId, NUMBER_VARIABLE};
@@ -26,6 +29,16 @@ pub struct ApplicationArgs {
     )]
     #[arg(long, value_name = "COMMAND|URL")]
     pub leads: Option<Probe>,
+    #[arg(
+        help = "A shell command, or a URL for POST, that stores $LAB_NUMBER through an instance; \
+                success is an acknowledgement"
+    )]
+    #[arg(long, value_name = "COMMAND|URL")]
+    pub write: Option<Probe>,
+    /// A shell command or a URL that prints all stored numbers, separated by white space or as a
+    /// JSON array
+    #[arg(long, value_name = "COMMAND|URL", requires = "write")]
+    pub read: Option<Probe>,
     /// How long a client may take to recover; the long faults last 5 s more
     #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
     #[arg(visible_alias = "patience-s")]
@@ -50,7 +63,7 @@ impl ApplicationArgs {
     }
 
     pub fn has_probes(&self) -> bool {
-        self.ready.is_some() || self.leads.is_some()
+        self.ready.is_some() || self.leads.is_some() || self.write.is_some()
     }
 
     /// Rejects a `--leads` URL that is the same for all instances, which would always show two
@@ -70,7 +83,8 @@ impl ApplicationArgs {
     pub fn hosts(&self) -> Vec<String> {
         let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
         let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();
-        self.leads.iter().chain(&self.ready).find_map(hosts).unwrap_or_default()
+        let probes = [&self.leads, &self.ready, &self.read, &self.write];
+        probes.into_iter().flatten().find_map(hosts).unwrap_or_default()
     }
 }
 

@@ -1,8 +1,10 @@
-//! The `--ready` and `--leads` probes, which poll each instance for readiness and leadership.
+//! A command or URL by which the lab asks an instance, and the polling of `--ready` and `--leads`.
 
 use super::command::Launcher;
 use crate::lab::instance::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Question};
-use http::{StatusCode, Uri};
+use crate::lab::ledger::{Number, WRITE_VARIABLE};
+use http::{Method, StatusCode, Uri};
+use raft_node::net::address::HostPort;
 use raft_node::net::dial::{Dialer, describe};
 use raft_node::net::tls::Dialling;
 use std::process::ExitStatus;
@@ -30,9 +32,12 @@ pub enum Probe {
     Script(String),
 }
 
-fn expand(template: &str, id: InstanceId) -> Option<Uri> {
-    let [braced, bare] = [format!("${{{NUMBER_VARIABLE}}}"), format!("${NUMBER_VARIABLE}")];
-    let text = template.replace(&braced, &id.number()).replace(&bare, &id.number());
+fn expand(template: &str, id: InstanceId, number: Option<Number>) -> Option<Uri> {
+    let written = number.map(|number| (WRITE_VARIABLE, number.to_string()));
+    let mut text = template.to_owned();
+    for (name, value) in written.into_iter().chain([(NUMBER_VARIABLE, id.number())]) {
+        text = text.replace(&format!("${{{name}}}"), &value).replace(&format!("${name}"), &value);
+    }
     let url: Uri =
         text.parse().ok().filter(|_| !text.contains(['{', '}']) || text.contains('?'))?;
     let (host, authority) = (url.host()?, url.authority()?.as_str());
@@ -49,18 +54,20 @@ impl std::str::FromStr for Probe {
         }
         let advice = || {
             format!(
-                "the probe's URL is not valid: write a URL such as \
+                "the URL is not valid: write a URL such as \
                  'http://127.0.0.1:800${NUMBER_VARIABLE}/ready'"
             )
         };
-        expand(text, InstanceId::FIRST).map(|_| Self::Url(text.to_owned())).ok_or_else(advice)
+        expand(text, InstanceId::FIRST, Some(1))
+            .map(|_| Self::Url(text.to_owned()))
+            .ok_or_else(advice)
     }
 }
 
 impl Probe {
     fn url(&self, id: InstanceId) -> Option<Uri> {
         let Self::Url(template) = self else { return None };
-        expand(template, id)
+        expand(template, id, Some(1))
     }
 
     pub fn is_one_url(&self) -> bool {
@@ -83,7 +90,9 @@ impl Probe {
                 Self::Script(script) => launcher.probe(script, id).await.map(of_exit),
                 Self::Url(_) => {
                     let url = self.url(id).ok_or(format!("the URL of {id} is not valid"))?;
-                    get(&url, within).await.map(of_status)
+                    let Destination { dialer, address, path } = Destination::of(&url)?;
+                    let status = dialer.status(&address, &path, within).await;
+                    status.map(of_status).map_err(|error| describe(&error))
                 }
             }
         };
@@ -92,6 +101,35 @@ impl Probe {
             Ok(Err(why)) => (Answer::Silence, format!("gave no answer: {why}")),
             Err(_) => (Answer::Silence, "gave no answer in time".to_owned()),
         }
+    }
+
+    /// Runs `--write` with a `number`, or `--read`. Returns the output, or how the call has failed.
+    /// A URL gets the number as its body too.
+    pub async fn call(
+        &self,
+        launcher: &Launcher,
+        id: InstanceId,
+        method: Method,
+        number: Option<Number>,
+        within: Ms,
+    ) -> Result<Vec<u8>, String> {
+        let within = Duration::from_millis(within);
+        let calling = async {
+            let template = match self {
+                Self::Script(script) => return launcher.capture(script, id, number).await,
+                Self::Url(template) => template,
+            };
+            let url = expand(template, id, number).ok_or("has no valid URL")?;
+            let Destination { dialer, address, path } = Destination::of(&url)?;
+            let body = number.map(|number| number.to_string()).unwrap_or_default();
+            let response = dialer.fetch(&address, (method, &path, body.into()), within).await;
+            let response = response.map_err(|why| format!("gave no answer: {}", describe(&why)))?;
+            match of_status(response.status()) {
+                (Answer::Yes, _) => Ok(response.into_body().into()),
+                (_, wording) => Err(wording),
+            }
+        };
+        timeout(within, calling).await.map_err(|_| "gave no answer in time")?
     }
 
     /// Asks instance `id` until the end of the run, and records its answers.
@@ -130,19 +168,27 @@ fn of_status(status: StatusCode) -> (Answer, String) {
     (answer, format!("answered with the status {}", status.as_u16()))
 }
 
-/// Sends a GET request to `url`, and returns the response's status.
-async fn get(url: &Uri, within: Duration) -> Result<StatusCode, String> {
-    let (dialer, port) = match url.scheme_str() {
-        // Skip verification, because an application under test usually has a self-signed
-        // certificate.
-        Some("https") => (Dialer::secured(Dialling::unverified()), 443),
-        _ => (Dialer::plain(), 80),
-    };
-    let address = format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
-    let address = address.parse().map_err(|_| format!("{address} is not a valid address"))?;
-    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let path = format!("{}{query}", url.path());
-    dialer.status(&address, &path, within).await.map_err(|error| describe(&error))
+/// Where the request for a URL goes.
+struct Destination {
+    dialer: Dialer,
+    address: HostPort,
+    path: String,
+}
+
+impl Destination {
+    fn of(url: &Uri) -> Result<Self, String> {
+        let (dialer, port) = match url.scheme_str() {
+            // Skip verification, because an application under test usually has a self-signed
+            // certificate.
+            Some("https") => (Dialer::secured(Dialling::unverified()), 443),
+            _ => (Dialer::plain(), 80),
+        };
+        let address =
+            format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
+        let address = address.parse().map_err(|_| format!("{address} is not a valid address"))?;
+        let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+        Ok(Self { dialer, address, path: format!("{}{query}", url.path()) })
+    }
 }
 
 #[cfg(test)]
@@ -205,6 +251,35 @@ mod tests {
             );
         }
         assert!(launcher.stage.record().probes.is_empty());
+    }
+
+    #[tokio::test]
+    async fn write_url_gets_the_number_in_its_path_and_body_and_needs_a_status_of_2xx() {
+        let launcher = launcher();
+        for (status, is_acknowledged) in [(201, true), (302, false), (503, false)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/${{LAB_NUMBER}}", listener.local_addr().unwrap());
+            let probe: Probe = url.parse().unwrap();
+            let serve = async {
+                let ((mut stream, _), mut request) = (listener.accept().await.unwrap(), Vec::new());
+                while !request.ends_with(b"\r\n\r\n42") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                assert!(request.starts_with(b"POST /42 HTTP/1.1"));
+                stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\n").as_bytes()).await.unwrap();
+            };
+            let call = probe.call(&launcher, InstanceId::FIRST, Method::POST, Some(42), WITHIN);
+            assert_eq!(tokio::join!(call, serve).0.is_ok(), is_acknowledged, "{status}");
+        }
+    }
+
+    #[tokio::test]
+    async fn output_of_a_script_is_returned_whole_or_not_at_all() {
+        let launcher = launcher();
+        let long = launcher.capture("head -c 1000000 /dev/zero", InstanceId::FIRST, None).await;
+        assert_eq!(long.map(|output| output.len()), Ok(1_000_000));
+        let endless = launcher.capture("yes 1", InstanceId::FIRST, None).await;
+        assert_eq!(endless, Err("printed more than 16 MiB".to_owned()));
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub enum Awaited {
     Request,
     Instance(InstanceId),
     Leader,
+    Acknowledgement,
+    Audit,
     AllReady(InstanceId),
     SteadyTraffic,
 }
@@ -61,6 +63,16 @@ impl Awaited {
             Self::Leader => {
                 format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
             }
+            Self::Acknowledgement => {
+                let refusals = record.ledger.refusals.iter();
+                let refusal =
+                    |(id, why): (&InstanceId, _)| format!("for {}, it {why}", record.name_of(*id));
+                format!(
+                    "--write to succeed: {}",
+                    refusals.map(refusal).collect::<Vec<_>>().join("; ")
+                )
+            }
+            Self::Audit => "--read to print the acknowledged numbers".to_owned(),
             Self::AllReady(id) => format!("{id} to pass --ready, for at most a minute"),
             Self::SteadyTraffic => "a long-running client that has opened its watches".to_owned(),
         }
@@ -91,6 +103,10 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
         Some(Awaited::Instance(id))
     } else if course.asks_leads && !record.instances.iter().any(Instance::leads_now) {
         Some(Awaited::Leader)
+    } else if course.asks_write && record.ledger.acknowledgers(now).is_empty() {
+        Some(Awaited::Acknowledgement)
+    } else if course.asks_read && record.ledger.audits.is_empty() {
+        Some(Awaited::Audit)
     } else if let Some((id, _)) = late {
         Some(Awaited::AllReady(id))
     } else {

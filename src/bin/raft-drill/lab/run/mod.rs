@@ -1,25 +1,27 @@
 //! `lab run`: plays a schedule of faults against a command.
 
 mod changer;
+mod ending;
 mod player;
 pub mod reduce;
 mod schedule;
+mod start;
 mod supervisor;
 
 use super::application::command::{Application, Launcher};
 use super::fault::Request;
 use super::instance::InstanceId;
-use super::judge::warm_up::{self, Awaited};
 use super::record::Record;
 use super::report::Report;
 use super::setup::{Lab, Mode, Setup};
-use super::stage::Stage;
+use super::shell;
 use super::testbed::Testbed;
 use super::verdict::{self, Outcome, Verdict};
-use super::{interruption, shell};
+use super::waiting::interruption;
 use crate::shared::cluster::member::System;
 use crate::shared::{output, runtime};
 use clap::Args;
+use ending::Ending;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -29,14 +31,12 @@ use schedule::{Scenario, Step};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use supervisor::Supervisor;
 use tokio::time::{sleep, timeout};
 
-/// The timeout for the application's start, and for `--verify`. Either may have to compile first.
-const COMMAND_WITHIN: Duration = Duration::from_mins(5);
-const WAIT_NOTED_AFTER: Duration = Duration::from_secs(5);
+/// The timeout for `--verify`, which may have to compile first.
+const VERIFY_WITHIN: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
@@ -181,7 +181,7 @@ impl RunArgs {
         let mut exits: FuturesUnordered<_> = (applications.iter_mut().enumerate())
             .map(|(index, slot)| supervisor.keep_running(InstanceId::from_index(index), slot))
             .collect();
-        let player = Player { testbed, limit, is_quiet };
+        let player = Player { testbed, workload: site.workload.as_deref(), limit, is_quiet };
         let mut ending = tokio::select! {
             biased;
             Some(exit) = exits.next() => exit,
@@ -197,6 +197,11 @@ impl RunArgs {
         drop(exits);
         stage.record().end = stage.now();
         testbed.heal();
+        if matches!(ending, Ending::Played | Ending::CutShort)
+            && site.conclude_writes().await.is_err()
+        {
+            ending = Ending::Interrupted;
+        }
         if let (Ending::Played, Some(script)) = (&ending, &self.verify) {
             ending = tokio::select! {
                 verified = verify(script, launcher) => verified,
@@ -237,53 +242,10 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
 }
 
 async fn play(player: Player<'_>, schedule: &[Request]) -> Ending {
-    if let Err(ending) = await_start(&player.testbed.stage, player.is_quiet).await {
+    if let Err(ending) = start::wait(&player.testbed.stage, player.is_quiet).await {
         return ending;
     }
     player.play(schedule).await.map_or_else(Ending::Obstacle, |()| Ending::Played)
-}
-
-/// Waits until the application is up, and says what is missing if that takes long.
-async fn await_start(stage: &Arc<Stage>, is_quiet: bool) -> Result<(), Ending> {
-    let mut current = None;
-    let mut since = Instant::now();
-    let mut is_noted = false;
-    let began = since;
-    loop {
-        let (awaited, what) = {
-            let record = stage.record();
-            let Some(awaited) = warm_up::awaited(&record, stage.now()) else { return Ok(()) };
-            (awaited, awaited.describe(&record))
-        };
-        if current.replace(awaited) != Some(awaited) {
-            since = Instant::now();
-            is_noted = false;
-        }
-        if !is_quiet && !is_noted && since.elapsed() > WAIT_NOTED_AFTER {
-            output::progress(&format!("The faults wait for {what}"));
-            is_noted = true;
-        }
-        let late = format!("the warm-up timed out after 5 minutes while waiting for {what}");
-        match awaited {
-            _ if began.elapsed() < COMMAND_WITHIN => {}
-            Awaited::Request => return Err(Ending::CutShort),
-            Awaited::Ready | Awaited::Leader => return Err(Ending::Failure(late)),
-            Awaited::Instance(_) => return Err(Ending::Obstacle(late)),
-            Awaited::AllReady(_) | Awaited::SteadyTraffic => {}
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-enum Ending {
-    Played,
-    /// The run ended early. The verdict derives the reason from the record.
-    CutShort,
-    /// One of the user's commands failed.
-    Failure(String),
-    Obstacle(String),
-    /// A signal stopped the lab before the run was complete.
-    Interrupted,
 }
 
 async fn until(mut holds: impl FnMut() -> bool) {
@@ -294,7 +256,7 @@ async fn until(mut holds: impl FnMut() -> bool) {
 
 async fn verify(script: &str, launcher: &Launcher) -> Ending {
     let shell = async { launcher.start(&["sh", "-c", script], None)?.outcome().await };
-    match timeout(COMMAND_WITHIN, shell).await {
+    match timeout(VERIFY_WITHIN, shell).await {
         Ok(Ok(())) => Ending::Played,
         Ok(Err(how)) => Ending::Failure(format!("--verify {how}")),
         Err(_) => Ending::Failure("the --verify command timed out after 5 minutes".to_owned()),

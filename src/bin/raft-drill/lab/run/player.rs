@@ -1,6 +1,7 @@
 //! Injects the faults of a schedule, and waits after each for the application to recover.
 
 use super::schedule::REST;
+use crate::lab::application::workload::Workload;
 use crate::lab::fault::{Ms, Request};
 use crate::lab::judge::recovery;
 use crate::lab::testbed::Testbed;
@@ -17,6 +18,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(1100);
 
 pub struct Player<'p> {
     pub testbed: &'p Arc<Testbed>,
+    pub workload: Option<&'p Workload>,
     /// The time that a client may take to recover.
     pub limit: Ms,
     pub is_quiet: bool,
@@ -34,6 +36,10 @@ impl Player<'_> {
             if index + 1 < schedule.len() {
                 let harm = stage.review(move |record| recovery::harm(record, limit)).await;
                 stage.record().course.findings.extend(harm);
+                // An audit after each fault shows which fault has lost a write.
+                if let Some(workload) = self.workload {
+                    workload.audit().await;
+                }
             }
         }
         waiting::for_verdict(stage, limit).await

@@ -1,6 +1,6 @@
 //! Keeps one instance of the command running.
 
-use super::Ending;
+use super::ending::Ending;
 use crate::lab::application::command::{Application, Launcher, failure};
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{InstanceId, Roster};

@@ -1,0 +1,83 @@
+//! Waits for the application's start, before the first fault.
+
+use super::ending::Ending;
+use crate::lab::fault::Ms;
+use crate::lab::judge::warm_up::{self, Awaited};
+use crate::lab::record::Record;
+use crate::lab::stage::Stage;
+use crate::shared::output;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The timeout for the start, in which the application may have to compile.
+const START_WITHIN: Ms = 300_000;
+/// The timeout for the first acknowledgement of an application that is otherwise up.
+const ACKNOWLEDGEMENT_WITHIN: Ms = 60_000;
+const NOTED_AFTER: Ms = 5000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the application is up, and says what is missing if that takes long.
+pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
+    let began = stage.now();
+    let (mut current, mut since, mut is_noted) = (None, began, false);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let (now, record) = (stage.now(), stage.record());
+        if let Some(why) = record.ledger.audits.first().and_then(|audit| audit.failure.as_ref()) {
+            return Err(Ending::Obstacle(format!("before the first fault, {why}")));
+        }
+        let Some(awaited) = warm_up::awaited(&record, now) else { return Ok(()) };
+        if current.replace(awaited) != Some(awaited) {
+            (since, is_noted) = (now, false);
+        }
+        if !is_quiet && !is_noted && now > since + NOTED_AFTER {
+            output::progress(&format!("The faults wait for {}", awaited.describe(&record)));
+            is_noted = true;
+        }
+        let waited = now - if awaited == Awaited::Acknowledgement { since } else { began };
+        if let Some(ending) = time_out(&record, awaited, waited) {
+            return Err(ending);
+        }
+    }
+}
+
+/// How the run ends after it has `waited` in vain. A slow start is inconclusive, because a busy
+/// host can cause it. A command without any request fails, unless it was to show a failover.
+fn time_out(record: &Record, awaited: Awaited, waited: Ms) -> Option<Ending> {
+    let timeout = match awaited {
+        Awaited::Acknowledgement => ACKNOWLEDGEMENT_WITHIN,
+        Awaited::AllReady(_) | Awaited::Audit | Awaited::SteadyTraffic => return None,
+        Awaited::Ready | Awaited::Request | Awaited::Instance(_) | Awaited::Leader => START_WITHIN,
+    };
+    (waited >= timeout).then(|| {
+        if awaited == Awaited::Request && !record.course.knows_leader() {
+            return Ending::CutShort;
+        }
+        let (seconds, what) = (timeout / 1000, awaited.describe(record));
+        Ending::Obstacle(format!(
+            "the warm-up timed out after {seconds} s while waiting for {what}"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_start_is_inconclusive() {
+        for (awaited, asks_leads, timeout, is_inconclusive) in [
+            (Awaited::Ready, false, START_WITHIN, true),
+            (Awaited::Leader, true, START_WITHIN, true),
+            (Awaited::Acknowledgement, false, ACKNOWLEDGEMENT_WITHIN, true),
+            (Awaited::Request, true, START_WITHIN, true),
+            (Awaited::Request, false, START_WITHIN, false),
+        ] {
+            let mut record = Record::default();
+            record.course.asks_leads = asks_leads;
+            assert_eq!(time_out(&record, awaited, timeout - 1), None, "{awaited:?}");
+            let ending = time_out(&record, awaited, timeout).unwrap();
+            assert_eq!(matches!(ending, Ending::Obstacle(_)), is_inconclusive, "{awaited:?}");
+        }
+    }
+}
