@@ -33,6 +33,11 @@ impl Finding {
         Self { rule, client: client.into(), at, method: None, key: Vec::new(), what, doubt: None }
     }
 
+    /// Whether the finding rests on the application's own answers, and not on its traffic.
+    pub fn is_from_probe(&self) -> bool {
+        self.method.is_none() && self.rule != Rule::RetryStorm
+    }
+
     pub fn is_like(&self, other: &Self) -> bool {
         (self.rule, &self.client, &self.key) == (other.rule, &other.client, &other.key)
     }
@@ -61,6 +66,8 @@ pub enum Rule {
     LeaseNotRenewed,
     TwoLeaders,
     NoLeader,
+    WriteLost,
+    WriteDoubled,
 }
 
 impl Rule {
@@ -155,6 +162,14 @@ impl Rule {
                  again under a new one, without a limit on the attempts. If a takeover is only \
                  slow, raise --recovery-timeout-s."
             }
+            Self::WriteLost => {
+                "Acknowledge a write only once every possible successor has it. Store it under a \
+                 comparison with the leader's key, so that a deposed leader cannot succeed."
+            }
+            Self::WriteDoubled => {
+                "Store each write under an id of its own, so that a retry or a successor finds it \
+                 and does not add it again."
+            }
         }
     }
 
@@ -175,9 +190,11 @@ impl Rule {
             | Self::SelfDeadlock
             | Self::LeaseNotRenewed
             | Self::TwoLeaders
-            | Self::NoLeader => "clients.md#locks",
+            | Self::NoLeader
+            | Self::WriteLost => "clients.md#locks",
             Self::NeverRecovered
             | Self::WriteRepeated
+            | Self::WriteDoubled
             | Self::NotReady
             | Self::WorkStopped
             | Self::RetryStorm => "clients.md#what-to-retry",

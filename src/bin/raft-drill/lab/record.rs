@@ -182,6 +182,11 @@ impl Record {
             .map(|(index, instance)| (InstanceId::from_index(index), instance))
     }
 
+    /// Whether a pass needs a failover: there are several instances, and their leader is known.
+    pub fn needs_failover(&self) -> bool {
+        self.instances.len() > 1 && self.course.knows_leader()
+    }
+
     /// The running instances that lead at `now`, the likeliest first.
     ///
     /// With `--leads`, these say yes, and the latest claim comes first, because it holds the lock.

@@ -2,8 +2,9 @@
 
 use super::fault::Ms;
 use super::finding::{Finding, Rule};
-use super::judge::probes::{Downtime, Takeover};
+use super::judge::probes::{Downtime, Takeover, Writes};
 use super::judge::{self, Judgement, Recovery, Tally};
+use super::ledger::Audit;
 use super::record::Record;
 use super::traffic::Call;
 use clap::ValueEnum as _;
@@ -82,6 +83,7 @@ pub struct Verdict {
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
     pub downtimes: Vec<Option<Downtime>>,
     pub takeovers: Vec<Option<Takeover>>,
+    pub writes: Writes,
     /// Notes for the report on anything else that remained untested or unknown.
     pub notes: Vec<String>,
 }
@@ -98,7 +100,7 @@ impl Verdict {
 }
 
 pub fn decide(record: &Record, standard: &Standard) -> Verdict {
-    let Judgement { findings, tally, slowest, downtimes, takeovers, notes, unsettled } =
+    let Judgement { findings, tally, slowest, downtimes, takeovers, writes, notes, unsettled } =
         judge::judge(record, standard.limit);
     let charges = charges(findings, standard);
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
@@ -129,6 +131,8 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
         inconclusive(&why)
     } else if let Some(why) = unsettled {
         inconclusive(why)
+    } else if let Some(why) = unchecked(record, writes) {
+        inconclusive(&why)
     } else if is_idle(record) {
         let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
         inconclusive(if is_trying { UNRECOVERED } else { IDLE })
@@ -138,7 +142,18 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
     let silent = Rule::value_variants().iter().filter(is_silent);
     let untested = silent.filter_map(|rule| Some((*rule, tally.lack(*rule)?))).collect();
-    Verdict { outcome, reason, charges, tally, untested, slowest, downtimes, takeovers, notes }
+    Verdict {
+        outcome,
+        reason,
+        charges,
+        tally,
+        untested,
+        slowest,
+        downtimes,
+        takeovers,
+        writes,
+        notes,
+    }
 }
 
 fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
@@ -196,6 +211,18 @@ fn shortfall(record: &Record) -> Option<String> {
     let (played, planned) =
         (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
     (played < planned).then(|| format!("only {played} of {planned} faults were played"))
+}
+
+/// Describes why the writes prove nothing, or returns `None` if they do, or if there are none.
+fn unchecked(record: &Record, writes: Writes) -> Option<String> {
+    let last_fault = record.faults.last().map_or(0, |fault| fault.from);
+    match record.ledger.audits.last().filter(|audit| audit.began >= last_fault) {
+        _ if !record.course.asks_write => None,
+        _ if writes.acknowledged == 0 => Some("no write was acknowledged".to_owned()),
+        Some(Audit { failure: Some(why), .. }) => Some(format!("the last read failed: {why}")),
+        None if record.course.asks_read => Some("no read followed the last fault".to_owned()),
+        _ => None,
+    }
 }
 
 /// Whether the application was too idle to be judged. This holds in two cases:

@@ -37,7 +37,7 @@ use super::times::Times;
 use super::traffic::{Call, Ending, Method, directory};
 use clock::Clock;
 use leased_keys::LeasedKeys;
-use probes::{Downtime, Inquiry, Takeover};
+use probes::{Downtime, Inquiry, Takeover, Writes};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -55,10 +55,11 @@ pub struct Judgement {
     pub tally: Tally,
     /// For each fault, the client that took longest to recover.
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
-    /// The application's downtime after each fault, if `--ready` was given.
+    /// The application's downtime after each fault, if `--ready` or `--write` was given.
     pub downtimes: Vec<Option<Downtime>>,
     /// The change of the application's leader after each fault, or `None` if the leader stayed.
     pub takeovers: Vec<Option<Takeover>>,
+    pub writes: Writes,
     /// Notes on what remained untested or unknown. Untested rules are derived from `tally` instead.
     pub notes: Vec<String>,
     /// Why the probes' answers make the run inconclusive even if there is no finding.
@@ -161,6 +162,13 @@ pub fn fault_at(record: &Record, at: Ms) -> Option<&Fault> {
 
 pub fn seconds(ms: Ms) -> String {
     format!("{:.1} s", ms as f64 / 1000.0)
+}
+
+pub fn thousands(count: usize) -> String {
+    match count / 1000 {
+        0 => count.to_string(),
+        high => format!("{},{:03}", thousands(high), count % 1000),
+    }
 }
 
 pub fn quoted(key: &[u8]) -> String {

@@ -37,6 +37,8 @@ pub struct Tally {
     pub locks: usize,
     pub asks_ready: bool,
     pub asks_leads: bool,
+    /// Whether `--read` has checked acknowledged writes.
+    pub has_audit: bool,
     pub instances: usize,
     /// The number of faults after which an application instance took over as leader.
     pub takeovers: usize,
@@ -72,6 +74,9 @@ impl Tally {
             }
             Rule::WriteRepeated => (self.replies_lost, "no reply to a write was lost"),
             Rule::ReadWentBack => (self.serializable_reads, "no read was serializable"),
+            Rule::WriteLost | Rule::WriteDoubled => {
+                (self.has_audit.into(), "no --read has checked the writes")
+            }
             Rule::NotReady => (self.asks_ready.into(), "no --ready was given"),
             Rule::TwoLeaders if !self.asks_leads => (0, "no --leads was given"),
             Rule::TwoLeaders if self.instances < 2 => (0, "there was only one instance"),

@@ -1,12 +1,12 @@
 //! What happened around a finding: faults, the client's calls, and the application's output.
 
 use crate::lab::fault::{Ms, member_name};
-use crate::lab::finding::{Finding, Rule};
+use crate::lab::finding::Finding;
 use crate::lab::instance::Answer;
 use crate::lab::judge::{fault_at, quoted};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method, Watch};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How far an excerpt extends to one side of a finding.
 struct Extent {
@@ -78,6 +78,21 @@ fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
     shown
 }
 
+/// The moments near `at` at which an instance began or ceased to acknowledge writes.
+fn of_writes(record: &Record, at: Ms) -> Vec<Line> {
+    let mut latest = BTreeMap::new();
+    let entries = record.ledger.sent_since(at.saturating_sub(BEFORE.time)).iter();
+    let turns = entries.take_while(|entry| entry.sent < at + AFTER.time).filter_map(|entry| {
+        let is_acknowledged = entry.acknowledged().is_some();
+        latest.insert(entry.instance, is_acknowledged).filter(|was| *was != is_acknowledged)?;
+        let how = if is_acknowledged { "succeeds" } else { "fails" };
+        let text =
+            format!("{}: --write {how}, from {} on", record.name_of(entry.instance), entry.number);
+        Some((entry.acknowledged().unwrap_or(entry.sent), text))
+    });
+    turns.collect()
+}
+
 /// The excerpt for a finding from a probe: changed answers, changes of leased keys, and failed
 /// calls.
 fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
@@ -103,6 +118,7 @@ fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
             }));
         }
     }
+    answers.extend(of_writes(record, at));
     let leased: BTreeSet<_> = record
         .changes
         .iter()
@@ -153,9 +169,11 @@ fn of_client(record: &Record, finding: &Finding) -> Vec<Line> {
 
 /// The lines of the excerpt for `finding`, ordered by time.
 pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
-    let is_asked = finding.method.is_none() && finding.rule != Rule::RetryStorm;
-    let mut all =
-        if is_asked { of_instances(record, finding.at) } else { of_client(record, finding) };
+    let mut all = if finding.is_from_probe() {
+        of_instances(record, finding.at)
+    } else {
+        of_client(record, finding)
+    };
     let output = record.output.iter().filter(|(at, line)| {
         (finding.at.saturating_sub(BEFORE.time)..record.end.min(finding.at + AFTER.time))
             .contains(at)

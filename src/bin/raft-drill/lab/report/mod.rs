@@ -371,7 +371,7 @@ mod tests {
                 assert!(places.is_sorted(), "{text}");
             }
             assert_eq!(html.contains("href"), manual.is_some());
-            assert!(junit.contains(r#"failures="1" errors="0" skipped="18""#), "{junit}");
+            assert!(junit.contains(r#"failures="1" errors="0" skipped="20""#), "{junit}");
         }
     }
 }

@@ -1,12 +1,15 @@
-//! The rules that rest on the application's own answers to `--ready` and `--leads`.
+//! The rules that rest on the application's own answers to `--ready`, `--leads`, `--write` and
+//! `--read`.
 //!
 //! Each rule finds gaps: spans in which the application had no leader, was not ready, or had not
 //! reconnected. A gap counts against the application only while recovery was possible.
 
 mod allowance;
 mod conduct;
+mod durability;
 mod lanes;
 mod leaders;
+mod pauses;
 mod readiness;
 
 use super::leased_keys::LeasedKeys;
@@ -19,6 +22,7 @@ use std::ops::Range;
 
 pub use allowance::allowance;
 pub(super) use conduct::starts;
+pub use durability::Writes;
 pub use lanes::{Lane, State, lanes};
 pub use leaders::{OVERLAP_MAX, Takeover};
 pub use readiness::Downtime;
@@ -67,6 +71,7 @@ pub(super) struct Inquiry<'c, 'r> {
     chances: Times,
     /// How long the application may be without a leader.
     allowance: Ms,
+    pauses: Vec<Range<Ms>>,
 }
 
 impl<'c, 'r> Inquiry<'c, 'r> {
@@ -79,12 +84,18 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let chances = service.and(&Times::union(conducts.iter().map(|conduct| &conduct.able)));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
         let allowance = allowance(record, case.limit);
-        Self { case, leased_keys, conducts, led, service, chances, allowance }
+        let pauses = pauses::pauses(record);
+        Self { case, leased_keys, conducts, led, service, chances, allowance, pauses }
     }
 
     pub fn judge(&self, judgement: &mut Judgement) {
         let is_leader_unknown = self.judge_leaders(judgement);
         self.judge_readiness(judgement);
+        let record = self.case.record;
+        judgement.writes = Writes::of(record);
+        judgement.tally.has_audit = judgement.writes.is_checked;
+        judgement.findings.extend(durability::findings(record, judgement.writes));
+        judgement.findings.extend(self.long_pauses());
         let is_unsettled = |gaps: Vec<Gap>| {
             gaps.iter().any(|gap| self.is_open(gap) && gap.time.start + BLIP < gap.time.end)
         };
@@ -93,6 +104,8 @@ impl<'c, 'r> Inquiry<'c, 'r> {
             Some("two instances led at once while the cluster stalled: is this host too busy?")
         } else if is_leader_unknown || is_unsettled(self.leaderless_periods()) {
             Some("when the run ended, no instance was known to lead")
+        } else if is_unsettled(self.open_pause().into_iter().collect()) {
+            Some("when the run ended, --write still failed")
         } else {
             is_unsettled(self.downtimes()).then_some("when the run ended, --ready still failed")
         };
@@ -120,7 +133,7 @@ impl<'c, 'r> Inquiry<'c, 'r> {
             .leaderless_periods()
             .into_iter()
             .map(|gap| Gap { allowed: gap.allowed + BLIP, ..gap });
-        let gaps = leaderless_periods.chain(self.downtimes());
+        let gaps = leaderless_periods.chain(self.downtimes()).chain(self.open_pause());
         let of_instances =
             (self.absences().into_iter().chain(self.silent_starts())).map(|entry| entry.1);
         let is_waiting = record

@@ -14,12 +14,13 @@ use std::ops::Range;
 /// example, may have to rewind its data before it rejoins.
 const REJOIN_MAX: Ms = 60_000;
 
-/// The time during which no instance was ready, between one fault and the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The downtime after one fault: the longest pause between acknowledgements, or without `--write`
+/// the time during which no instance was ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Downtime {
     /// The application's downtime while the cluster was available.
     pub own: Ms,
-    /// The downtime while the cluster was unavailable too.
+    /// The downtime while the cluster was unavailable too, or a fault withheld its service.
     pub with_cluster: Ms,
 }
 
@@ -33,13 +34,14 @@ pub fn are_standbys_ready(record: &Record, conducts: &[Conduct]) -> bool {
 impl Inquiry<'_, '_> {
     pub(super) fn judge_readiness(&self, judgement: &mut Judgement) {
         let (record, down) = (self.case.record, self.down());
-        let downtime = |window: Range<Ms>| {
-            let all = down.within(&window);
-            let own = all.and(&self.case.serving()).length();
-            record.course.asks_ready.then(|| Downtime { own, with_cluster: all.length() - own })
+        judgement.downtimes = if record.course.asks_write {
+            self.longest_pauses()
+        } else {
+            let of =
+                |window| record.course.asks_ready.then(|| self.downtime(&down.within(&window)));
+            self.case.windows().map(|(_, window)| of(window)).collect()
         };
-        judgement.downtimes = self.case.windows().map(|(_, window)| downtime(window)).collect();
-        judgement.tally.asks_ready = record.course.asks_ready;
+        judgement.tally.asks_ready = record.course.asks_ready || record.course.asks_write;
 
         let mut downtimes = self.downtimes();
         downtimes.retain(Gap::is_too_long);
@@ -61,6 +63,11 @@ impl Inquiry<'_, '_> {
                  never all ready at once.";
             judgement.notes.push(note.to_owned());
         }
+    }
+
+    pub(super) fn downtime(&self, down: &Times) -> Downtime {
+        let own = down.and(&self.service).length();
+        Downtime { own, with_cluster: down.length() - own }
     }
 
     /// The times since the first fault in which no instance was ready.

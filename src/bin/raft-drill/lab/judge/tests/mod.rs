@@ -2,6 +2,7 @@
 //! accept.
 
 mod calls;
+mod durability;
 mod leases;
 mod locks;
 mod probes;

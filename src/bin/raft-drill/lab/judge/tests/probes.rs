@@ -14,8 +14,8 @@ use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method};
 use crate::lab::verdict::{Outcome, Standard, decide};
 
-const LIMIT: Ms = 11_000;
-const END: Ms = 120_000;
+pub const LIMIT: Ms = 11_000;
+pub const END: Ms = 120_000;
 
 /// Builds five probe answers per second until `END`. Each of `turns` gives a time in seconds, and
 /// the answer from then on.
@@ -28,7 +28,7 @@ pub fn answers(turns: &[(Ms, Answer)]) -> Answers {
     all
 }
 
-fn life(began: Ms, ended: Option<Ms>) -> Life {
+pub fn life(began: Ms, ended: Option<Ms>) -> Life {
     Life { began, served: Some(began + 100), ended }
 }
 
@@ -42,7 +42,7 @@ fn lease_until(record: &mut Record, expiry: Ms) {
 
 /// A record with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
 /// lease expires at 15 s, and the second instance leads from 16 s on.
-fn failover(kind: Kind) -> Record {
+pub fn failover(kind: Kind) -> Record {
     let instance = |leads: &[(Ms, Answer)]| Instance {
         lives: vec![life(0, None)],
         ready: answers(&[(0, Yes)]),
@@ -59,7 +59,7 @@ fn failover(kind: Kind) -> Record {
     record
 }
 
-fn hit(record: &mut Record, kind: Kind) {
+pub fn hit(record: &mut Record, kind: Kind) {
     let fault = &mut record.faults[0];
     fault.kind = kind;
     fault.member = kind.needs_member().then_some(0);
@@ -69,11 +69,11 @@ fn hit(record: &mut Record, kind: Kind) {
     }
 }
 
-fn leads(record: &mut Record, index: usize, turns: &[(Ms, Answer)]) {
+pub fn leads(record: &mut Record, index: usize, turns: &[(Ms, Answer)]) {
     record.instances[index].leads = answers(turns);
 }
 
-fn ready(record: &mut Record, turns: [&[(Ms, Answer)]; 2]) {
+pub fn ready(record: &mut Record, turns: [&[(Ms, Answer)]; 2]) {
     for (instance, turns) in record.instances.iter_mut().zip(turns) {
         instance.ready = answers(turns);
     }
