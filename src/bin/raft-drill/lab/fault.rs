@@ -274,6 +274,11 @@ impl Fault {
         !self.kind.has_goal() && self.member.is_none_or(|target| target == member)
     }
 
+    /// Whether the fault lasts until it has had its effect, because the user gave no duration.
+    pub fn awaits_goal(&self) -> bool {
+        self.kind.has_goal() && self.duration.is_none()
+    }
+
     pub fn hits(&self, id: InstanceId) -> bool {
         self.instance == Some(id)
     }

@@ -68,6 +68,10 @@ pub enum Rule {
     NoLeader,
     WriteLost,
     WriteDoubled,
+    SlowTakeover,
+    LongDowntime,
+    LeaseNotReleased,
+    NeedlessFailover,
 }
 
 impl Rule {
@@ -170,6 +174,16 @@ impl Rule {
                 "Store each write under an id of its own, so that a retry or a successor finds it \
                  and does not add it again."
             }
+            Self::SlowTakeover | Self::LongDowntime => {
+                "Shorten the leader's lease, release it at a shutdown, and let the standby watch \
+                 the leader's key."
+            }
+            Self::LeaseNotReleased => {
+                "On SIGTERM, stop the leader's work, and then revoke the lease."
+            }
+            Self::NeedlessFailover => {
+                "Repeat a failed call at another member, and lead until the lease's deadline."
+            }
         }
     }
 
@@ -191,7 +205,11 @@ impl Rule {
             | Self::LeaseNotRenewed
             | Self::TwoLeaders
             | Self::NoLeader
-            | Self::WriteLost => "clients.md#locks",
+            | Self::WriteLost
+            | Self::SlowTakeover
+            | Self::LongDowntime
+            | Self::LeaseNotReleased
+            | Self::NeedlessFailover => "clients.md#locks",
             Self::NeverRecovered
             | Self::WriteRepeated
             | Self::WriteDoubled

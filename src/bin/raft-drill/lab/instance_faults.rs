@@ -97,6 +97,7 @@ pub fn member_of_leader(record: &Record, now: Ms) -> Option<usize> {
 pub struct Strike<'s> {
     stage: &'s Stage,
     id: InstanceId,
+    began: Ms,
     /// The instance's leases that expire if the fault lasts for its planned time.
     leases: BTreeSet<i64>,
     awaits_successor: bool,
@@ -116,14 +117,15 @@ impl<'s> Strike<'s> {
         let calls = calls.filter(|call| record.instance_of(&call.client) == Some(id));
         let leases = calls.map(|call| call.lease).collect();
         let instance = &record.instances[id.index()];
-        let awaits_successor = instance.leads_now() && record.instances.len() > 1;
+        let awaits_successor = record.needs_failover() && record.leaders(fault.from).contains(&id);
         let callers = record.processes.iter().filter(|process| process.ended.is_none());
         let callers: BTreeSet<i32> = callers.filter_map(|process| process.pid).collect();
         let launch = instance.launch.clone();
         drop(record);
-        let (kind, frozen_groups, survivors) = (fault.kind, BTreeSet::new(), BTreeSet::new());
-        let mut strike = Self { stage, id, leases, awaits_successor, frozen_groups, survivors };
-        match (kind, launch) {
+        let (began, frozen_groups, survivors) = (stage.now(), BTreeSet::new(), BTreeSet::new());
+        let mut strike =
+            Self { stage, id, began, leases, awaits_successor, frozen_groups, survivors };
+        match (fault.kind, launch) {
             (Kind::KillInstance | Kind::ColdStart, Some(launch)) => {
                 stage.record().instances[id.index()].end_life(stage.now());
                 procfs::kill_descendants(&launch);
@@ -154,17 +156,17 @@ impl<'s> Strike<'s> {
     /// instance's leases. For the leader of several instances, it is that a successor leads, or
     /// that the allowance for a takeover has passed.
     pub async fn reach_goal(&self, limit: Ms) {
-        let (stage, began) = (self.stage, self.stage.now());
+        let (stage, began) = (self.stage, self.began);
         let allowance = probes::allowance(&stage.record(), limit);
         let mut stepped_down = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let (now, record) = (stage.now(), stage.record());
-            if !record.instances[self.id.index()].leads_now() {
+            if !record.leaders(now).contains(&self.id) {
                 stepped_down.get_or_insert(now);
             }
             let is_reached = if self.awaits_successor {
-                self.is_replaced(&record) || now >= stepped_down.unwrap_or(began) + allowance
+                self.is_replaced(&record, now) || now >= stepped_down.unwrap_or(began) + allowance
             } else if self.leases.is_empty() {
                 now >= began + AFTER_GOAL
             } else {
@@ -176,10 +178,19 @@ impl<'s> Strike<'s> {
         }
         let is_dead_and_replaced = {
             let record = stage.record();
-            self.is_dead(&record) && record.numbered().any(|(_, other)| other.leads_now())
+            self.is_dead(&record) && self.has_successor(&record, stage.now())
         };
         let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
         sleep(Duration::from_millis(remaining)).await;
+    }
+
+    /// Whether another instance leads. An acknowledgement counts only for a write that was sent
+    /// during the fault, because a standby may have forwarded the earlier ones.
+    fn has_successor(&self, record: &Record, now: Ms) -> bool {
+        let mut sent = record.ledger.sent_since(self.began).iter();
+        record.leaders(now).iter().any(|id| *id != self.id)
+            && (record.course.asks_leads
+                || sent.any(|entry| entry.instance != self.id && entry.acknowledged().is_some()))
     }
 
     fn is_dead(&self, record: &Record) -> bool {
@@ -189,10 +200,10 @@ impl<'s> Strike<'s> {
     /// Whether another instance has become the leader, and the faulty instance is dead or has lost
     /// a lease (if it had any). A new leader alone is not enough, because a lock may change hands
     /// just as the fault begins.
-    fn is_replaced(&self, record: &Record) -> bool {
+    fn is_replaced(&self, record: &Record, now: Ms) -> bool {
         let has_ended = |lease| !record.ttls_s.contains_key(lease);
         self.awaits_successor
-            && record.numbered().any(|(id, other)| id != self.id && other.leads_now())
+            && self.has_successor(record, now)
             && (self.is_dead(record) || self.leases.is_empty() || self.leases.iter().any(has_ended))
     }
 
@@ -270,12 +281,13 @@ mod tests {
         let (live, ended) = (5, 6);
         stage.record().instances = vec![leading; 2];
         stage.record().ttls_s.insert(live, 10);
+        stage.record().course.asks_leads = true;
         let instance = Some(InstanceId::FIRST);
         let fault = Fault { instance, ..Fault::sample(Kind::CutOff, None, 0, 1) };
         let mut strike = Strike::begin(&stage, &fault, &BTreeSet::new()).unwrap();
         for (leases, is_replaced) in [(&[live][..], false), (&[live, ended], true), (&[], true)] {
             strike.leases = leases.iter().copied().collect();
-            assert_eq!(strike.is_replaced(&stage.record()), is_replaced, "{leases:?}");
+            assert_eq!(strike.is_replaced(&stage.record(), 0), is_replaced, "{leases:?}");
         }
     }
 

@@ -298,8 +298,7 @@ impl Testbed {
             let healed =
                 self.stage.until_faults(|all| all.iter().all(|other| other.id != fault.id));
             let goal = async {
-                match strike.as_ref().filter(|_| fault.kind.has_goal() && fault.duration.is_none())
-                {
+                match strike.as_ref().filter(|_| fault.awaits_goal()) {
                     Some(strike) => strike.reach_goal(self.limit).await,
                     None if fault.kind == Kind::WithholdKeepAlives => {
                         self.await_expiry(&leases).await;

@@ -8,11 +8,12 @@ pub mod procfs;
 pub mod workload;
 
 use super::finding::Rule;
-use super::instance::{InstanceId, NUMBER_VARIABLE};
+use super::instance::{InstanceId, Ms, NUMBER_VARIABLE};
 use super::verdict::Standard;
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use probe::Probe;
+use std::time::Duration;
 
 #[derive(Args)]
 pub struct ApplicationArgs {
@@ -44,6 +45,12 @@ pub struct ApplicationArgs {
     #[arg(visible_alias = "patience-s")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     recovery_timeout_s: u64,
+    /// Fail the run if a successor takes longer to replace a leader that a fault has hit
+    #[arg(long = "max-takeover-s", value_name = "SECONDS", value_parser = milliseconds)]
+    takeover_max: Option<Ms>,
+    /// Fail the run if the application is down for longer while the cluster is available
+    #[arg(long = "max-downtime-s", value_name = "SECONDS", value_parser = milliseconds)]
+    downtime_max: Option<Ms>,
     /// Let warnings fail the run
     #[arg(long)]
     strict: bool,
@@ -52,12 +59,20 @@ pub struct ApplicationArgs {
     tolerate: Vec<Rule>,
 }
 
+fn milliseconds(seconds: &str) -> Result<Ms, String> {
+    let time = seconds.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let rounded = time.and_then(|time| Ms::try_from((time.as_micros() + 500) / 1000).ok());
+    rounded.ok_or_else(|| "write a number of seconds, such as 10 or 0.5".to_owned())
+}
+
 impl ApplicationArgs {
     pub fn standard(&self) -> Standard {
         let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
         Standard {
             tolerated,
             is_strict,
+            takeover_max: self.takeover_max,
+            downtime_max: self.downtime_max,
             ..Standard::with_recovery_timeout(self.recovery_timeout_s)
         }
     }
@@ -67,8 +82,17 @@ impl ApplicationArgs {
     }
 
     /// Rejects a `--leads` URL that is the same for all instances, which would always show two
-    /// leaders.
+    /// leaders, and a limit that nothing measures, which would always hold.
     pub fn check(&self) -> Result<(), String> {
+        let knows_leader = self.leads.is_some() || self.write.is_some();
+        if self.takeover_max.is_some() && !(self.instances > Some(1) && knows_leader) {
+            let why = "--max-takeover-s has nothing to measure: give --instances 2 or more, and \
+                       --leads or --write";
+            return Err(why.to_owned());
+        }
+        if self.downtime_max.is_some() && self.write.is_none() && self.ready.is_none() {
+            return Err("--max-downtime-s has nothing to measure: give --write or --ready".into());
+        }
         if self.instances > Some(1) && self.leads.as_ref().is_some_and(Probe::is_one_url) {
             return Err(format!(
                 "--leads has one URL for all instances: name the instance in the URL, in single \
@@ -97,6 +121,27 @@ mod tests {
     struct Cli {
         #[command(flatten)]
         application: ApplicationArgs,
+    }
+
+    #[test]
+    fn limit_needs_a_number_of_seconds_and_something_that_measures_it() {
+        for (options, is_valid) in [
+            ("--max-takeover-s=0.3 --instances=2 --write=true", true),
+            ("--max-takeover-s=10 --instances=2 --leads=true", true),
+            ("--max-takeover-s=10 --instances=2 --ready=true", false),
+            ("--max-takeover-s=10 --instances=1 --leads=true", false),
+            ("--max-downtime-s=0 --ready=true", true),
+            ("--max-downtime-s=10 --write=true", true),
+            ("--max-downtime-s=10 --leads=true", false),
+            ("--max-downtime-s=10s --write=true", false),
+            ("--max-downtime-s=-1 --write=true", false),
+            ("--max-downtime-s=NaN --write=true", false),
+            ("--read=true", false),
+        ] {
+            let cli = Cli::try_parse_from(["lab"].into_iter().chain(options.split(' ')));
+            assert_eq!(cli.is_ok_and(|cli| cli.application.check().is_ok()), is_valid, "{options}");
+        }
+        assert_eq!(milliseconds("0.3"), Ok(300));
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub struct Tenure<'h, 'r> {
 }
 
 impl Tenure<'_, '_> {
-    fn time(&self) -> Range<Ms> {
+    pub fn time(&self) -> Range<Ms> {
         self.start.at..self.leased_key.end.map_or(Ms::MAX, |end| end.at)
     }
 

@@ -37,7 +37,7 @@ use super::times::Times;
 use super::traffic::{Call, Ending, Method, directory};
 use clock::Clock;
 use leased_keys::LeasedKeys;
-use probes::{Downtime, Inquiry, Takeover, Writes};
+use probes::{Downtime, Failover, Inquiry, Takeover, Writes};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -59,6 +59,7 @@ pub struct Judgement {
     pub downtimes: Vec<Option<Downtime>>,
     /// The change of the application's leader after each fault, or `None` if the leader stayed.
     pub takeovers: Vec<Option<Takeover>>,
+    pub failovers: Vec<Failover>,
     pub writes: Writes,
     /// Notes on what remained untested or unknown. Untested rules are derived from `tally` instead.
     pub notes: Vec<String>,

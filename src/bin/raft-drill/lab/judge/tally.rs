@@ -39,6 +39,7 @@ pub struct Tally {
     pub asks_leads: bool,
     /// Whether `--read` has checked acknowledged writes.
     pub has_audit: bool,
+    pub needs_failover: bool,
     pub instances: usize,
     /// The number of faults after which an application instance took over as leader.
     pub takeovers: usize,
@@ -77,11 +78,15 @@ impl Tally {
             Rule::WriteLost | Rule::WriteDoubled => {
                 (self.has_audit.into(), "no --read has checked the writes")
             }
+            Rule::SlowTakeover | Rule::LongDowntime => return None,
+            Rule::LeaseNotReleased | Rule::NeedlessFailover => {
+                (self.needs_failover.into(), "no leader among several instances was known")
+            }
             Rule::NotReady => (self.asks_ready.into(), "no --ready was given"),
             Rule::TwoLeaders if !self.asks_leads => (0, "no --leads was given"),
             Rule::TwoLeaders if self.instances < 2 => (0, "there was only one instance"),
             Rule::TwoLeaders => (self.takeovers, "no instance took over"),
-            Rule::NoLeader if self.asks_leads => return None,
+            Rule::NoLeader if self.asks_leads || self.needs_failover => return None,
             Rule::WorkStopped => {
                 (self.regular_work, "no key was written regularly before the faults")
             }

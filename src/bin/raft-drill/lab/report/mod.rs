@@ -11,7 +11,7 @@ use super::judge::{self, Recovery, quoted, seconds};
 use super::record::{Process, Record};
 use super::run::reduce;
 use super::shell;
-use super::verdict::{Charge, Outcome, Verdict};
+use super::verdict::{self, Charge, Outcome, Verdict};
 use crate::shared::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use serde_json::{Value, json};
@@ -24,6 +24,8 @@ const WAIT: &str = "The wait is the longest time that any client waited for a su
      while the cluster was available.";
 const DOWN: &str = "Down is the time in which the cluster was available, but no instance was \
      ready. Downtime during which the cluster was unavailable too is in brackets.";
+const PAUSE: &str = "Down is the longest pause between two acknowledged writes. The part of that \
+     pause in which the cluster was unavailable too is in brackets.";
 const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
                         A dash means that the leader stayed, and \"none\" that no instance led.";
 
@@ -80,8 +82,9 @@ impl<'r> Report<'r> {
     }
 
     /// The name and the content of each file.
-    pub fn files(&self) -> [(&'static str, String); 2] {
-        [("report.html", self.render(Self::write_html)), ("junit.xml", self.junit())]
+    pub fn files(&self) -> [(&'static str, String); 3] {
+        let html = self.render(Self::write_html);
+        [("report.html", html), ("junit.xml", self.junit()), ("verdict.json", self.json())]
     }
 
     /// Each fault as JSON for the API, with the slowest client's wait, the application's downtime
@@ -102,21 +105,32 @@ impl<'r> Report<'r> {
             };
             all["successor"] = successor;
             all["takeover_ms"] = takeover_ms;
+            let mut tested = verdict::tested(&self.verdict.failovers);
+            all["is_tested_failover"] = json!(tested.any(|failover| failover.fault == fault.id));
             all
         };
         self.record.faults.iter().map(fault).collect()
     }
 
-    /// The verdict as JSON for the API.
+    /// The verdict as JSON, for the API and for `verdict.json`.
     pub fn json(&self) -> String {
         let outcome = match self.verdict.outcome {
             Outcome::Passed => "passed",
             Outcome::Failed => "failed",
             Outcome::Inconclusive => "void",
         };
+        let Verdict { reason, summary, failovers, writes, .. } = self.verdict;
+        let checked = |count: usize| (writes.is_checked || count > 0).then_some(count);
+        let writes = self.record.course.asks_write.then(|| {
+            json!({
+                "acknowledged": writes.acknowledged, "lost": checked(writes.lost),
+                "doubled": checked(writes.doubled),
+            })
+        });
         let verdict = json!({
-            "outcome": outcome, "reason": self.verdict.reason, "findings": self.findings(),
-            "faults": self.faults(),
+            "outcome": outcome, "reason": reason, "summary": summary,
+            "failovers": verdict::tested(failovers).count(), "writes": writes,
+            "findings": self.findings(), "faults": self.faults(),
             "text": self.lines().join("\n"),
         });
         self.record.secrets.redact(&verdict.to_string())
@@ -142,18 +156,19 @@ impl<'r> Report<'r> {
     }
 
     fn conclusion(&self) -> String {
-        let Verdict { outcome, reason, charges, .. } = self.verdict;
+        let Verdict { outcome, reason, summary, charges, .. } = self.verdict;
         let failures = charges.iter().filter(|charge| charge.fails).count();
         let (faults, warnings) = (self.record.faults.len(), charges.len() - failures);
         let counts = format!("faults: {faults}, findings: {failures}, warnings: {warnings}");
-        match (outcome, reason) {
+        match (outcome, reason.as_ref().or(summary.as_ref())) {
             // Keep the prefix "Void:", by which scripts find this line.
             (Outcome::Inconclusive, why) => {
-                format!("Void: {} (inconclusive)", why.as_deref().unwrap_or_default())
+                format!("Void: {} (inconclusive)", why.map_or("", String::as_str))
             }
             (Outcome::Failed, Some(why)) => format!("Failed: {why} ({counts})"),
             (Outcome::Failed, None) => format!("Failed ({counts})"),
-            (Outcome::Passed, _) => format!("Passed ({counts})"),
+            (Outcome::Passed, Some(summary)) => format!("Passed: {summary} ({counts})"),
+            (Outcome::Passed, None) => format!("Passed ({counts})"),
         }
     }
 
@@ -163,7 +178,7 @@ impl<'r> Report<'r> {
         if self.record.blind_spot.is_some() || self.record.faults.is_empty() {
             return course.notes.clone();
         }
-        let takeovers = course.asks_leads.then(|| format!("; takeovers: {}", tally.takeovers));
+        let takeovers = self.shows_takeovers().then(|| format!("; takeovers: {}", tally.takeovers));
         let takeovers = takeovers.unwrap_or_default();
         let mut lines = vec![format!(
             "Tested: faults: {} of {}; calls: {}, failed: {}; watches broken: {}, resumed: {}; \
@@ -253,23 +268,33 @@ impl<'r> Report<'r> {
         )
     }
 
+    fn shows_downtime(&self) -> bool {
+        self.record.course.asks_ready || self.record.course.asks_write
+    }
+
+    fn shows_takeovers(&self) -> bool {
+        self.record.course.asks_leads || self.record.needs_failover()
+    }
+
     fn head(&self) -> Vec<&'static str> {
-        let course = &self.record.course;
         let of_probes =
-            [course.asks_ready.then_some("down"), course.asks_leads.then_some("takeover")];
+            [self.shows_downtime().then_some("down"), self.shows_takeovers().then_some("takeover")];
         let first = ["fault", "began", "lasted", "wait", "client"].into_iter();
         first.chain(of_probes.into_iter().flatten()).chain(["note"]).collect()
     }
 
     fn captions(&self) -> Vec<&'static str> {
-        let course = &self.record.course;
-        let all =
-            [Some(WAIT), course.asks_ready.then_some(DOWN), course.asks_leads.then_some(TAKEOVER)];
+        let down = if self.record.course.asks_write { PAUSE } else { DOWN };
+        let all = [
+            self.shows_downtime().then_some(down),
+            self.shows_takeovers().then_some(TAKEOVER),
+            Some(WAIT),
+        ];
         all.into_iter().flatten().collect()
     }
 
     fn row(&self, fault: &Fault) -> Vec<String> {
-        let (course, (wait, downtime, takeover)) = (&self.record.course, self.figures(fault));
+        let (wait, downtime, takeover) = self.figures(fault);
         let (wait, client) = match &wait {
             None => ("-".to_owned(), ""),
             Some((Recovery::After(ms), client)) => (format!("{ms} ms"), &**client),
@@ -295,8 +320,8 @@ impl<'r> Report<'r> {
             Some(seconds(fault.to.min(self.record.end).saturating_sub(fault.from))),
             Some(wait),
             instance.or_else(|| Some(self.record.secrets.redact(client))),
-            course.asks_ready.then_some(down),
-            course.asks_leads.then_some(takeover),
+            self.shows_downtime().then_some(down),
+            self.shows_takeovers().then_some(takeover),
             Some(fault.note.clone()),
         ];
         cells.into_iter().flatten().collect()
@@ -304,7 +329,8 @@ impl<'r> Report<'r> {
 
     /// The verdict as text.
     fn lines(&self) -> Vec<String> {
-        let mut lines = vec![format!("\n{}\n", self.title)];
+        let summary = self.verdict.summary.as_ref().map(|summary| format!("{summary}\n"));
+        let mut lines = vec![format!("\n{}{}\n", summary.unwrap_or_default(), self.title)];
         if !self.record.faults.is_empty() {
             let rows: Vec<_> = self.record.faults.iter().map(|fault| self.row(fault)).collect();
             lines.extend(output::table_lines(&self.head(), &rows));
@@ -353,7 +379,7 @@ mod tests {
         let (record, verdict) = (&record, &decide(&record, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {
             let (title, repeats) = ("\u{fffe}\u{1b}".into(), vec![("Try:".into(), "a < b".into())]);
-            let [(_, html), (_, junit)] =
+            let [(_, html), (_, junit), _] =
                 Report { record, verdict, title, manual, repeats }.files();
             for text in [&html, &junit] {
                 assert!(text.contains(":10.250") && text.contains(" Put &quot;&lt;a&gt;&quot;"));
@@ -371,7 +397,7 @@ mod tests {
                 assert!(places.is_sorted(), "{text}");
             }
             assert_eq!(html.contains("href"), manual.is_some());
-            assert!(junit.contains(r#"failures="1" errors="0" skipped="20""#), "{junit}");
+            assert!(junit.contains(r#"failures="1" errors="0" skipped="24""#), "{junit}");
         }
     }
 }

@@ -61,7 +61,7 @@ pub struct RunArgs {
     /// After a failure, find the fewest faults that repeat each finding, by further runs
     #[arg(long, requires = "command")]
     reduce: bool,
-    /// Where report.html and junit.xml are written
+    /// Where report.html, junit.xml and verdict.json are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
     #[arg(value_parser = local_path())]
     report: PathBuf,

@@ -13,6 +13,8 @@ const THAW_GRACE: Ms = 1000;
 pub struct Conduct {
     pub running: Times,
     pub frozen: Times,
+    /// The times in which the instance was running, and not wholly frozen.
+    pub acting: Times,
     /// The times in which the instance was running, past its startup, and neither frozen nor cut
     /// off.
     pub able: Times,
@@ -67,6 +69,7 @@ impl Conduct {
             not_leading: Times::union([&said(Answer::No), &unable]),
             running,
             frozen,
+            acting,
         }
     }
 }

@@ -1,26 +1,13 @@
 //! The rules for `--leads`, and the time that each takeover took.
 
 use super::conduct::Conduct;
-use super::{BLIP, Gap, Inquiry};
-use crate::lab::fault::{Kind, Ms};
+use super::{BLIP, Gap, Inquiry, OVERLAP_MAX, Takeover};
+use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::{Finding, Rule};
 use crate::lab::instance::InstanceId;
 use crate::lab::judge::{Judgement, fault_at, seconds};
 use crate::lab::times::Times;
 use std::ops::Range;
-
-/// The time that a deposed leader gets to step down. The session of etcd's Go client checks once a
-/// second.
-pub const OVERLAP_MAX: Ms = 2000;
-
-/// Whether and when an application instance took over as leader after a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takeover {
-    /// The instance began to lead this long after the fault began.
-    By(InstanceId, Ms),
-    /// There was still no leader at the start of the next fault, or at the end of the run.
-    Never,
-}
 
 /// A time in which two instances led.
 pub struct Overlap {
@@ -47,7 +34,8 @@ impl Inquiry<'_, '_> {
     pub(super) fn judge_leaders(&self, judgement: &mut Judgement) -> bool {
         let mut is_leader_unknown = false;
         let Judgement { findings, tally, takeovers, notes, .. } = judgement;
-        *takeovers = self.case.windows().map(|(_, window)| self.takeover(&window)).collect();
+        *takeovers =
+            self.case.windows().map(|(fault, window)| self.takeover(fault, &window)).collect();
         findings.extend(
             overlaps(&self.conducts).iter().filter_map(|overlap| self.two_leaders(overlap)),
         );
@@ -186,17 +174,27 @@ impl Inquiry<'_, '_> {
         })
     }
 
-    /// The first change of the leader during `window`.
-    fn takeover(&self, window: &Range<Ms>) -> Option<Takeover> {
-        let takeovers = self.conducts.iter().enumerate().flat_map(|(index, conduct)| {
+    /// Each time at which an instance newly said during `window` that it leads.
+    pub(super) fn new_leaderships(
+        &self,
+        window: &Range<Ms>,
+    ) -> impl Iterator<Item = (Ms, InstanceId)> {
+        self.conducts.iter().enumerate().flat_map(move |(index, conduct)| {
             let starts = conduct.leading.spans().map(|span| span.start);
             let new =
                 starts.filter(|at| window.contains(at) && self.is_new_leadership(conduct, *at));
             new.map(move |at| (at, InstanceId::from_index(index)))
-        });
-        let is_leaderless = self.case.record.course.asks_leads && !self.was_led_before(window.end);
-        let first = takeovers.min().map(|(at, id)| Takeover::By(id, at - window.start));
-        first.or(is_leaderless.then_some(Takeover::Never))
+        })
+    }
+
+    /// The first change of the leader during the `window` of `fault`.
+    fn takeover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
+        if !self.case.record.course.asks_leads {
+            return self.takeover_of_writes(fault, window);
+        }
+        let first = self.new_leaderships(window).min();
+        let takeover = first.map(|(at, id)| Takeover::By(id, at - window.start));
+        takeover.or((!self.was_led_before(window.end)).then_some(Takeover::Never))
     }
 
     /// Whether an instance led just before `at`. A probe in flight at `at` is ignored: the next

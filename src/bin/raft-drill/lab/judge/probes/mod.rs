@@ -7,6 +7,8 @@
 mod allowance;
 mod conduct;
 mod durability;
+mod failovers;
+mod handovers;
 mod lanes;
 mod leaders;
 mod pauses;
@@ -15,7 +17,7 @@ mod readiness;
 use super::leased_keys::LeasedKeys;
 use super::{Case, Judgement};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::instance::Answers;
+use crate::lab::instance::{Answers, InstanceId};
 use crate::lab::times::Times;
 use conduct::Conduct;
 use std::ops::Range;
@@ -23,8 +25,8 @@ use std::ops::Range;
 pub use allowance::allowance;
 pub(super) use conduct::starts;
 pub use durability::Writes;
+pub use failovers::{Failover, Lack};
 pub use lanes::{Lane, State, lanes};
-pub use leaders::{OVERLAP_MAX, Takeover};
 pub use readiness::Downtime;
 
 /// The next fault waits at most this long for a lease to expire.
@@ -34,6 +36,18 @@ const REJOINING: Ms = 6000;
 /// An outage of the application at the end of a run is ignored if it is shorter than this, because
 /// it may be a single failed probe.
 const BLIP: Ms = 2000;
+/// The time that a deposed leader gets to step down. The session of etcd's Go client checks once a
+/// second.
+pub const OVERLAP_MAX: Ms = 2000;
+
+/// Whether and when an application instance took over as leader after a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takeover {
+    /// The instance began to lead this long after the fault began.
+    By(InstanceId, Ms),
+    /// There was still no leader at the start of the next fault, or at the end of the run.
+    Never,
+}
 
 /// A span in which the application had no leader, was not ready, or had not reconnected.
 struct Gap {
@@ -95,7 +109,9 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         judgement.writes = Writes::of(record);
         judgement.tally.has_audit = judgement.writes.is_checked;
         judgement.findings.extend(durability::findings(record, judgement.writes));
-        judgement.findings.extend(self.long_pauses());
+        judgement.findings.extend(self.long_pauses().chain(self.handover_warnings()));
+        judgement.failovers = self.failovers();
+        judgement.tally.needs_failover = record.needs_failover();
         let is_unsettled = |gaps: Vec<Gap>| {
             gaps.iter().any(|gap| self.is_open(gap) && gap.time.start + BLIP < gap.time.end)
         };

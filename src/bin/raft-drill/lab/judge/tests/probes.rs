@@ -64,7 +64,7 @@ pub fn hit(record: &mut Record, kind: Kind) {
     fault.kind = kind;
     fault.member = kind.needs_member().then_some(0);
     fault.instance = kind.hits_instance().then_some(InstanceId::FIRST);
-    if matches!(kind, Kind::KillInstance | Kind::ColdStart) {
+    if matches!(kind, Kind::KillInstance | Kind::StopInstance | Kind::ColdStart) {
         record.instances[0].lives = vec![life(0, Some(10_000)), life(24_000, None)];
     }
 }
@@ -264,7 +264,7 @@ fn restarted_instance_that_never_reaches_the_cluster_is_reported() {
 
 #[test]
 fn application_that_fails_over_correctly_passes_every_fault_of_its_instances() {
-    for kind in [Kind::KillInstance, Kind::FreezeInstance, Kind::CutOff, Kind::ColdStart] {
+    for kind in [Kind::KillInstance, Kind::StopInstance, Kind::FreezeInstance, Kind::CutOff] {
         let mut record = failover(kind);
         record.course.planned = 1;
         let verdict = decide(&record, &Standard { is_strict: true, ..Standard::default() });

@@ -1,15 +1,20 @@
 //! The verdict of a run, as a pure function of its record.
 
+mod proof;
+mod standard;
+
 use super::fault::Ms;
 use super::finding::{Finding, Rule};
-use super::judge::probes::{Downtime, Takeover, Writes};
+use super::judge::probes::{Downtime, Failover, Takeover, Writes};
 use super::judge::{self, Judgement, Recovery, Tally};
-use super::ledger::Audit;
 use super::record::Record;
 use super::traffic::Call;
 use clap::ValueEnum as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+pub use proof::tested;
+pub use standard::Standard;
 
 const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
                               endpoints in ETCD_ENDPOINTS";
@@ -17,6 +22,9 @@ const STARVED: &str =
     "the cluster was available for less than half of the time: is this host too busy?";
 const HELD: &str =
     "the lab was slow to accept the application's connections: is this host too busy?";
+const BLURRED: &str = "a takeover exceeded --max-takeover-s, but the cluster stalled meanwhile: \
+                       is this host too busy?";
+const NO_LIMIT: &str = "no limit was given";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
 const UNRECOVERED: &str = "the application's calls still failed, but the run ended too soon to \
@@ -36,31 +44,6 @@ pub enum Outcome {
     Inconclusive,
 }
 
-/// The user's criteria for passing a run.
-#[derive(Clone)]
-pub struct Standard {
-    /// The recovery timeout: how long a client may take to recover.
-    pub limit: Ms,
-    pub tolerated: Vec<Rule>,
-    pub is_strict: bool,
-}
-
-impl Standard {
-    pub const TIMEOUT_S: u64 = 10;
-
-    /// Creates the default criteria for this recovery timeout. Adds a margin of 1 s, so that a
-    /// client whose own timeout is equally long still passes.
-    pub fn with_recovery_timeout(seconds: u64) -> Self {
-        Self { limit: seconds * 1000 + 1000, tolerated: Vec::new(), is_strict: false }
-    }
-}
-
-impl Default for Standard {
-    fn default() -> Self {
-        Self::with_recovery_timeout(Self::TIMEOUT_S)
-    }
-}
-
 /// A group of findings with the same `rule`, `client` and `doubt` fields. The first finding
 /// represents the group.
 pub struct Charge {
@@ -74,6 +57,8 @@ pub struct Verdict {
     pub outcome: Outcome,
     /// Why the run is inconclusive, or how the user's commands have failed.
     pub reason: Option<String>,
+    /// What the run has proved about failovers and writes.
+    pub summary: Option<String>,
     /// The grouped findings, with failures before warnings.
     pub charges: Vec<Charge>,
     pub tally: Tally,
@@ -83,6 +68,7 @@ pub struct Verdict {
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
     pub downtimes: Vec<Option<Downtime>>,
     pub takeovers: Vec<Option<Takeover>>,
+    pub failovers: Vec<Failover>,
     pub writes: Writes,
     /// Notes for the report on anything else that remained untested or unknown.
     pub notes: Vec<String>,
@@ -100,16 +86,54 @@ impl Verdict {
 }
 
 pub fn decide(record: &Record, standard: &Standard) -> Verdict {
-    let Judgement { findings, tally, slowest, downtimes, takeovers, writes, notes, unsettled } =
-        judge::judge(record, standard.limit);
-    let charges = charges(findings, standard);
+    let mut judgement = judge::judge(record, standard.limit);
+    let excesses = standard.excesses(record, &judgement);
+    let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
+    let charges = charges(findings.collect(), standard);
+    let (outcome, reason) = weigh(record, standard, &judgement, &charges);
+    let Judgement { tally, slowest, downtimes, takeovers, failovers, writes, mut notes, .. } =
+        judgement;
+    let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
+    let silent = Rule::value_variants().iter().filter(is_silent);
+    let lack = |rule: Rule| match rule {
+        Rule::SlowTakeover if standard.takeover_max.is_none() => Some(NO_LIMIT),
+        Rule::LongDowntime if standard.downtime_max.is_none() => Some(NO_LIMIT),
+        _ => tally.lack(rule),
+    };
+    let untested = silent.filter_map(|rule| Some((*rule, lack(*rule)?))).collect();
+    let lacks = failovers.iter().filter_map(|failover| proof::lack(record, failover));
+    notes.splice(..0, lacks.map(|why| format!("Not tested: a failover: {why}.")));
+    Verdict {
+        outcome,
+        reason,
+        summary: proof::summary(record, &failovers, writes),
+        charges,
+        tally,
+        untested,
+        slowest,
+        downtimes,
+        takeovers,
+        failovers,
+        writes,
+        notes,
+    }
+}
+
+/// The outcome and its reason. The lab's own trouble comes first, then what fails the application,
+/// and last what a pass still lacks.
+fn weigh(
+    record: &Record,
+    standard: &Standard,
+    judgement: &Judgement,
+    charges: &[Charge],
+) -> (Outcome, Option<String>) {
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
     let course = &record.course;
     let is_late = |at: &&Ms| **at + standard.limit > record.end;
     let inconclusive = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
-    let (outcome, reason) = if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
+    if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
         inconclusive(why)
-    } else if let Some(why) = harm_by_counter(record, &charges) {
+    } else if let Some(why) = harm_by_counter(record, charges) {
         inconclusive(&why)
     } else if is_harmed_by_hold(record, standard.limit) {
         inconclusive(HELD)
@@ -129,30 +153,21 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
         (Outcome::Failed, None)
     } else if let Some(why) = shortfall(record) {
         inconclusive(&why)
-    } else if let Some(why) = unsettled {
+    } else if let Some(why) = judgement.unsettled {
         inconclusive(why)
-    } else if let Some(why) = unchecked(record, writes) {
+    } else if let Some(why) = proof::unproved_writes(record, judgement.writes) {
         inconclusive(&why)
+    } else if let Some(why) =
+        proof::unproved_failover(record, &judgement.failovers, standard.is_strict)
+    {
+        inconclusive(&why)
+    } else if standard.is_blurred(&judgement.failovers) {
+        inconclusive(BLURRED)
     } else if is_idle(record) {
         let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
         inconclusive(if is_trying { UNRECOVERED } else { IDLE })
     } else {
         (Outcome::Passed, None)
-    };
-    let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
-    let silent = Rule::value_variants().iter().filter(is_silent);
-    let untested = silent.filter_map(|rule| Some((*rule, tally.lack(*rule)?))).collect();
-    Verdict {
-        outcome,
-        reason,
-        charges,
-        tally,
-        untested,
-        slowest,
-        downtimes,
-        takeovers,
-        writes,
-        notes,
     }
 }
 
@@ -211,18 +226,6 @@ fn shortfall(record: &Record) -> Option<String> {
     let (played, planned) =
         (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
     (played < planned).then(|| format!("only {played} of {planned} faults were played"))
-}
-
-/// Describes why the writes prove nothing, or returns `None` if they do, or if there are none.
-fn unchecked(record: &Record, writes: Writes) -> Option<String> {
-    let last_fault = record.faults.last().map_or(0, |fault| fault.from);
-    match record.ledger.audits.last().filter(|audit| audit.began >= last_fault) {
-        _ if !record.course.asks_write => None,
-        _ if writes.acknowledged == 0 => Some("no write was acknowledged".to_owned()),
-        Some(Audit { failure: Some(why), .. }) => Some(format!("the last read failed: {why}")),
-        None if record.course.asks_read => Some("no read followed the last fault".to_owned()),
-        _ => None,
-    }
 }
 
 /// Whether the application was too idle to be judged. This holds in two cases:
@@ -418,8 +421,11 @@ mod tests {
         let mut record = busy();
         repeat_events(&mut record);
         let outcome = |rule| {
-            decide(&record, &Standard { limit: 11_000, tolerated: vec![rule], is_strict: true })
-                .outcome
+            decide(
+                &record,
+                &Standard { tolerated: vec![rule], is_strict: true, ..Standard::default() },
+            )
+            .outcome
         };
         assert_eq!([Rule::EventsRepeated, Rule::Stalled].map(outcome), [Passed, Failed]);
     }

@@ -1,0 +1,190 @@
+//! Decides what each fault of the application's leader has proved.
+
+use super::readiness::are_standbys_ready;
+use super::{Gap, Inquiry, OVERLAP_MAX, Takeover};
+use crate::lab::fault::{Fault, Kind, Ms};
+use crate::lab::instance::{Answer, InstanceId};
+use crate::lab::judge::locks::locks;
+use crate::lab::times::Times;
+use std::ops::Range;
+
+/// An instance's state at a fault is read from this long before it, because the fault affects a
+/// probe that is in flight.
+const JUST_BEFORE: Ms = 1000;
+
+/// A fault of the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Failover {
+    pub fault: usize,
+    /// The time until a successor led. Without a successor, the longest time without a leader.
+    pub took: Ms,
+    /// The part of `took` in which the cluster was available.
+    pub took_while_served: Ms,
+    /// Why the failover does not count as tested.
+    pub lack: Option<Lack>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lack {
+    Standby,
+    Successor,
+    /// Nothing shows that the old leader stopped its work.
+    Abdication,
+}
+
+impl Lack {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Standby => "no standby was ready",
+            Self::Successor => "no other instance took over",
+            Self::Abdication => {
+                "the old leader may have worked on beside its successor; let --leads answer \
+                 without waiting for the cluster, or give --write and --read"
+            }
+        }
+    }
+}
+
+impl Inquiry<'_, '_> {
+    pub(super) fn failovers(&self) -> Vec<Failover> {
+        let windows = self.case.windows().filter(|_| self.case.record.needs_failover());
+        windows.filter_map(|(fault, window)| self.failover(fault, &window)).collect()
+    }
+
+    /// A failover is tested if a standby was ready, a successor took over, and the old leader is
+    /// known to have stopped. Returns `None` for a fault that did not depose the leader.
+    fn failover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Failover> {
+        let deposes = fault.kind.has_goal() || fault.kind == Kind::DeleteKey;
+        let old = fault.instance.filter(|id| deposes && self.was_leader(*id, fault, window))?;
+        let successor = self.successor(old, window).map(|(at, _)| at);
+        let lack = match successor {
+            _ if !self.has_standby(old, fault.from) => Some(Lack::Standby),
+            None => Some(Lack::Successor),
+            Some(at) => (!self.has_stopped(old, fault, at)).then_some(Lack::Abdication),
+        };
+        let time = successor.map_or_else(|| self.longest_vacancy(window), |at| fault.from..at);
+        let took_while_served = self.service.within(&time).length();
+        Some(Failover { fault: fault.id, took: time.end - time.start, took_while_served, lack })
+    }
+
+    /// The instances that led just before `at`.
+    pub(super) fn leaders_before(&self, at: Ms) -> Vec<InstanceId> {
+        let record = self.case.record;
+        if !record.course.asks_leads {
+            return record.ledger.acknowledgers(at).into_iter().collect();
+        }
+        let led = |id: &InstanceId| was(&self.conducts[id.index()].leading, at);
+        record.numbered().map(|(id, _)| id).filter(led).collect()
+    }
+
+    /// Whether the instances share the writes, so that an acknowledgement does not show a leader.
+    fn is_shared(&self, at: Ms) -> bool {
+        !self.case.record.course.asks_leads && self.leaders_before(at).len() > 1
+    }
+
+    /// Whether `id` led when `fault` hit it. If the instances share the writes, the others may
+    /// merely forward them. Then `id` counts only if it was dead or wholly frozen afterwards, and
+    /// if no other instance held a lock alone.
+    fn was_leader(&self, id: InstanceId, fault: &Fault, window: &Range<Ms>) -> bool {
+        if !self.is_shared(fault.from) {
+            return self.leaders_before(fault.from).contains(&id);
+        }
+        let record = self.case.record;
+        let locks = locks(record, self.leased_keys).filter(|(is_known, _)| *is_known);
+        let held = locks.flat_map(|(_, tenures)| tenures);
+        let holders: Vec<_> = (held.filter(|tenure| tenure.time().contains(&fault.from)))
+            .filter_map(|tenure| record.instance_of(&tenure.lease.renewed.client))
+            .collect();
+        fault.aim.as_deref() != Some("standby")
+            && (holders.is_empty() || holders.contains(&id))
+            && self.gone_at(id, window).is_some()
+    }
+
+    /// The first moment of `time` at which the instance was dead or wholly frozen.
+    fn gone_at(&self, id: InstanceId, time: &Range<Ms>) -> Option<Ms> {
+        let gone = Times::from(time.clone()).without(&self.conducts[id.index()].acting);
+        gone.spans().next().map(|span| span.start)
+    }
+
+    /// When which instance other than `old` first took over during `window`.
+    pub(super) fn successor(
+        &self,
+        old: InstanceId,
+        window: &Range<Ms>,
+    ) -> Option<(Ms, InstanceId)> {
+        let ledger = &self.case.record.ledger;
+        let is_successor = |(at, id): &(Ms, InstanceId)| window.contains(at) && *id != old;
+        if self.case.record.course.asks_leads {
+            self.new_leaderships(window).filter(is_successor).min()
+        } else if self.is_shared(window.start) {
+            let sent = ledger.sent_since(self.gone_at(old, window)?).iter();
+            let served = sent.filter_map(|entry| Some((entry.acknowledged()?, entry.instance)));
+            served.filter(is_successor).min()
+        } else {
+            ledger.acknowledgements(window.start).filter(is_successor).min()
+        }
+    }
+
+    /// The change of the leader during `window`, as the acknowledgements show it.
+    pub(super) fn takeover_of_writes(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
+        let old = match self.leaders_before(fault.from)[..] {
+            [] => None,
+            [only] => Some(only),
+            _ => fault.instance.filter(|id| self.was_leader(*id, fault, window)),
+        };
+        let successor = old.and_then(|old| self.successor(old, window));
+        let is_vacant =
+            self.case.record.course.asks_write && self.leaders_before(window.end).is_empty();
+        let takeover = successor.map(|(at, id)| Takeover::By(id, at - window.start));
+        takeover.or(is_vacant.then_some(Takeover::Never))
+    }
+
+    fn has_standby(&self, old: InstanceId, at: Ms) -> bool {
+        let record = self.case.record;
+        let must_be_ready = are_standbys_ready(record, &self.conducts);
+        record.numbered().filter(|(id, _)| *id != old).any(|(id, instance)| {
+            let conduct = &self.conducts[id.index()];
+            let served = instance.life_at(at).and_then(|life| life.served);
+            served.is_some_and(|served| served <= at)
+                && was(&conduct.able, at)
+                && (!must_be_ready || was(&conduct.ready, at))
+        })
+    }
+
+    /// When the instance was first known not to lead since `since`: it said no, or it was dead or
+    /// wholly frozen. An answer counts from its arrival, because a probe may hang for long.
+    pub(super) fn abdication(&self, id: InstanceId, since: Ms) -> Option<Ms> {
+        let record = self.case.record;
+        let mut periods = record.instances[id.index()].leads.periods.iter();
+        let denial = periods.find(|period| period.answer == Answer::No && period.last.end >= since);
+        let denied = denial.map(|period| period.first.end.max(since));
+        denied.into_iter().chain(self.gone_at(id, &(since..record.end))).min()
+    }
+
+    /// Whether the lab knows what the `old` leader did after the `takeover`: it stopped in time, it
+    /// said that it still led, which `two-leaders` judges, or an audit has checked its work.
+    fn has_stopped(&self, old: InstanceId, fault: &Fault, takeover: Ms) -> bool {
+        let mut audits = self.case.record.ledger.audits.iter();
+        audits.any(|audit| audit.began >= fault.to && !audit.has_failed())
+            || self.abdication(old, fault.from).is_some_and(|at| {
+                let unknown = Times::from(takeover..at);
+                unknown.without(&self.conducts[old.index()].proved_leading).length() <= OVERLAP_MAX
+            })
+    }
+
+    /// The longest time of `window` in which no instance was known to lead.
+    fn longest_vacancy(&self, window: &Range<Ms>) -> Range<Ms> {
+        let vacancies = if self.case.record.course.asks_leads {
+            self.leaderless_periods().into_iter().map(|Gap { time, .. }| time).collect()
+        } else {
+            self.pauses.clone()
+        };
+        let clip = |time: Range<Ms>| time.start.max(window.start)..time.end.min(window.end);
+        let within = vacancies.into_iter().map(clip).filter(|time| !time.is_empty());
+        within.max_by_key(|time| time.end - time.start).unwrap_or_default()
+    }
+}
+
+fn was(times: &Times, at: Ms) -> bool {
+    times.within(&(at.saturating_sub(JUST_BEFORE)..at)).length() > 0
+}

@@ -1,0 +1,73 @@
+//! The user's criteria for a pass, and the rules for `--max-takeover-s` and `--max-downtime-s`.
+
+use crate::lab::fault::Ms;
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::judge::probes::{Failover, Lack};
+use crate::lab::judge::{Judgement, seconds};
+use crate::lab::record::Record;
+
+#[derive(Clone)]
+pub struct Standard {
+    /// The recovery timeout: how long a client may take to recover.
+    pub limit: Ms,
+    pub tolerated: Vec<Rule>,
+    pub is_strict: bool,
+    pub takeover_max: Option<Ms>,
+    pub downtime_max: Option<Ms>,
+}
+
+impl Standard {
+    pub const TIMEOUT_S: u64 = 10;
+
+    /// Creates the default criteria for this recovery timeout. Adds a margin of 1 s, so that a
+    /// client whose own timeout is equally long still passes.
+    pub fn with_recovery_timeout(seconds: u64) -> Self {
+        let (limit, tolerated) = (seconds * 1000 + 1000, Vec::new());
+        Self { limit, tolerated, is_strict: false, takeover_max: None, downtime_max: None }
+    }
+
+    /// `slow-takeover` and `long-downtime`: a figure exceeds the user's limit. Only the time in
+    /// which the cluster was available counts, because no application can serve without it.
+    pub(super) fn excesses(&self, record: &Record, judgement: &Judgement) -> Vec<Finding> {
+        let excess = |rule, fault: usize, figure: Ms, max: Option<Ms>| {
+            let (subject, option) = match rule {
+                Rule::SlowTakeover => ("The takeover took at least", "--max-takeover-s"),
+                _ => ("The application was down for", "--max-downtime-s"),
+            };
+            let allowed = max.filter(|max| figure > *max)? as f64 / 1000.0;
+            let what = format!("{subject} {}, and {option} allows {allowed} s.", seconds(figure));
+            Some(Finding::without_call(rule, "the application", record.faults[fault].from, what))
+        };
+        let takeovers = measured(&judgement.failovers).filter_map(|failover| {
+            excess(
+                Rule::SlowTakeover,
+                failover.fault,
+                failover.took_while_served,
+                self.takeover_max,
+            )
+        });
+        let downtimes = judgement.downtimes.iter().enumerate().filter_map(|(fault, downtime)| {
+            excess(Rule::LongDowntime, fault, downtime.as_ref()?.own, self.downtime_max)
+        });
+        takeovers.chain(downtimes).collect()
+    }
+
+    /// Whether a takeover kept `--max-takeover-s` only because a stall of the cluster is not
+    /// counted. Such a run can neither pass nor fail.
+    pub(super) fn is_blurred(&self, failovers: &[Failover]) -> bool {
+        self.takeover_max.is_some_and(|max| {
+            measured(failovers)
+                .any(|failover| (failover.took_while_served..failover.took).contains(&max))
+        })
+    }
+}
+
+impl Default for Standard {
+    fn default() -> Self {
+        Self::with_recovery_timeout(Self::TIMEOUT_S)
+    }
+}
+
+fn measured(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
+    failovers.iter().filter(|failover| failover.lack != Some(Lack::Standby))
+}
