@@ -3,6 +3,7 @@
 
 mod calls;
 mod durability;
+mod failovers;
 mod leases;
 mod locks;
 mod probes;
