@@ -74,6 +74,10 @@ pub enum Kind {
     StopInstance,
     /// The key of one instance's lock or election is deleted, while its lease lives
     DeleteKey,
+    /// The leader is lost for a reason outside the lab, such as `docker stop`.
+    #[value(skip)]
+    #[serde(skip_deserializing)]
+    Outside,
 }
 
 /// Where a fault acts.
@@ -89,12 +93,12 @@ pub enum Group {
 
 impl Kind {
     pub fn name(self) -> String {
-        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+        self.to_possible_value().map_or("outside".to_owned(), |value| value.get_name().to_owned())
     }
 
     pub fn help(self) -> String {
-        let value = self.to_possible_value().expect("no variant is skipped");
-        value.get_help().map(ToString::to_string).unwrap_or_default()
+        let help = self.to_possible_value().and_then(|value| Some(value.get_help()?.to_string()));
+        help.unwrap_or_else(|| "The leader was lost for a reason outside the lab".to_owned())
     }
 
     pub fn group(self) -> Group {
@@ -120,7 +124,8 @@ impl Kind {
             | Self::ColdStart
             | Self::LoseRequest
             | Self::StopInstance
-            | Self::DeleteKey => Group::Instances,
+            | Self::DeleteKey
+            | Self::Outside => Group::Instances,
         }
     }
 
@@ -146,7 +151,7 @@ impl Kind {
 
     /// Whether the instance stays down until the fault ends.
     pub fn keeps_instance_down(self) -> bool {
-        matches!(self, Self::KillInstance | Self::StopInstance)
+        matches!(self, Self::KillInstance | Self::StopInstance | Self::Outside)
     }
 
     pub fn ends_tokens(self) -> bool {
@@ -270,6 +275,25 @@ pub enum Hop {
 }
 
 impl Fault {
+    /// A fault without a target that has just begun.
+    pub fn new(id: usize, kind: Kind, from: Ms, duration: Ms) -> Self {
+        Self {
+            id,
+            kind,
+            member: None,
+            instance: None,
+            aim: None,
+            delay: Duration::ZERO,
+            duration: None,
+            from,
+            to: from + duration,
+            ended: false,
+            has_survivors: false,
+            note: String::new(),
+            has_failed: false,
+        }
+    }
+
     pub fn concerns(&self, member: usize) -> bool {
         !self.kind.has_goal() && self.member.is_none_or(|target| target == member)
     }
@@ -292,6 +316,7 @@ impl Fault {
         let kind = self.kind.name();
         match (self.member, self.instance) {
             (Some(member), _) => format!("{kind} {}", member_name(member)),
+            (_, Some(id)) if self.kind == Kind::Outside => format!("outside fault of {id}"),
             (_, Some(id)) if kind.ends_with("-instance") => format!("{kind} {}", id.number()),
             (_, Some(id)) => format!("{kind} {id}"),
             (None, None) => kind,
@@ -344,21 +369,7 @@ pub fn passage(active: &[Fault], hop: Hop, size: usize) -> Option<Duration> {
 impl Fault {
     pub fn sample(kind: Kind, member: Option<usize>, from: Ms, to: Ms) -> Self {
         let delay = Duration::from_millis(100);
-        Self {
-            id: 0,
-            kind,
-            member,
-            instance: None,
-            aim: None,
-            delay,
-            duration: None,
-            from,
-            to,
-            ended: true,
-            has_survivors: false,
-            note: String::new(),
-            has_failed: false,
-        }
+        Self { member, delay, ended: true, ..Self::new(0, kind, from, to - from) }
     }
 }
 
@@ -419,6 +430,7 @@ mod tests {
         assert_eq!(target(json!({"kind": "kill", "target": "node2"})).as_deref(), Some("node2"));
         assert_eq!(target(json!({"kind": "kill", "target": null})), None);
         assert_eq!(target(json!({"kind": "kill"})), None);
+        assert!(serde_json::from_value::<Request>(json!({"kind": Kind::Outside})).is_err());
     }
 
     #[test]

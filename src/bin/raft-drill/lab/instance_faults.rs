@@ -97,6 +97,7 @@ pub fn member_of_leader(record: &Record, now: Ms) -> Option<usize> {
 pub struct Strike<'s> {
     stage: &'s Stage,
     id: InstanceId,
+    kind: Kind,
     began: Ms,
     /// The instance's leases that expire if the fault lasts for its planned time.
     leases: BTreeSet<i64>,
@@ -117,14 +118,23 @@ impl<'s> Strike<'s> {
         let calls = calls.filter(|call| record.instance_of(&call.client) == Some(id));
         let leases = calls.map(|call| call.lease).collect();
         let instance = &record.instances[id.index()];
-        let awaits_successor = record.needs_failover() && record.leaders(fault.from).contains(&id);
+        let awaits_successor = fault.kind == Kind::Outside
+            || record.needs_failover() && record.leaders(fault.from).contains(&id);
         let callers = record.processes.iter().filter(|process| process.ended.is_none());
         let callers: BTreeSet<i32> = callers.filter_map(|process| process.pid).collect();
         let launch = instance.launch.clone();
         drop(record);
         let (began, frozen_groups, survivors) = (stage.now(), BTreeSet::new(), BTreeSet::new());
-        let mut strike =
-            Self { stage, id, began, leases, awaits_successor, frozen_groups, survivors };
+        let mut strike = Self {
+            stage,
+            id,
+            kind: fault.kind,
+            began,
+            leases,
+            awaits_successor,
+            frozen_groups,
+            survivors,
+        };
         match (fault.kind, launch) {
             (Kind::KillInstance | Kind::ColdStart, Some(launch)) => {
                 stage.record().instances[id.index()].end_life(stage.now());
@@ -165,7 +175,9 @@ impl<'s> Strike<'s> {
             if !record.leaders(now).contains(&self.id) {
                 stepped_down.get_or_insert(now);
             }
-            let is_reached = if self.awaits_successor {
+            let is_reached = if self.kind == Kind::Outside {
+                !record.leaders(now).is_empty() || now >= began + allowance
+            } else if self.awaits_successor {
                 self.is_replaced(&record, now) || now >= stepped_down.unwrap_or(began) + allowance
             } else if self.leases.is_empty() {
                 now >= began + AFTER_GOAL

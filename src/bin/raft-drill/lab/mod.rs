@@ -2,6 +2,7 @@
 //!
 //! - `setup` starts the cluster's `members` as processes, behind the `proxy`.
 //! - `testbed` injects each `fault`, on a request to the `server` or on the schedule of a `run`.
+//!   `outside` notices the faults that the user causes.
 //! - `record` stores probe results and the `ledger` of writes (`application`), traffic (`wire`) and
 //!   cluster state (`monitor`).
 //! - `judge` checks the record, and creates a `finding` for each mistake of the application.
@@ -18,6 +19,7 @@ mod load;
 mod login;
 mod members;
 mod monitor;
+mod outside;
 mod proxy;
 mod record;
 mod report;

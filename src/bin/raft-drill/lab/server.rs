@@ -4,6 +4,7 @@ use super::application::workload::Workload;
 use super::fault::{Fault, Kind, Request, member_name};
 use super::judge::{probes, processes, warm_up};
 use super::load::Load;
+use super::outside;
 use super::record::Record;
 use super::report::Report;
 use super::testbed::Testbed;
@@ -245,6 +246,10 @@ async fn conclude(site: &Site, format: Format) -> Response {
     let (stage, standard) = (&site.testbed.stage, site.standard.clone());
     if site.has_schedule {
         return refusal(StatusCode::CONFLICT, SCHEDULED);
+    }
+    if stage.record().needs_failover() {
+        // The caller may have just killed the leader itself.
+        tokio::time::sleep(outside::NOTICED_WITHIN).await;
     }
     if let Err(why) = waiting::for_verdict(stage, standard.limit).await {
         return refusal(StatusCode::SERVICE_UNAVAILABLE, &why);

@@ -299,6 +299,9 @@ impl Setup {
         let (host, load) = (self.advertise.clone().unwrap_or_default(), Load::default());
         tokio::spawn(load.clone().run(stage, targets, dialling, passwords));
         let has_schedule = matches!(mode, Mode::Run { has_schedule: true, .. });
+        if !has_schedule {
+            tokio::spawn(testbed.clone().adopt_outside_faults());
+        }
         let application = Arc::default();
         let site =
             Site { testbed, workload, load, endpoints, host, has_schedule, standard, application };

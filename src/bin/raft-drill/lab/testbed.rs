@@ -6,6 +6,7 @@ use super::judge;
 use super::login::{self, Passwords};
 use super::members::Members;
 use super::monitor::{self, BUSY_DEADLINE};
+use super::outside;
 use super::record::Record;
 use super::stage::Stage;
 use super::traffic::Call;
@@ -240,21 +241,13 @@ impl Testbed {
                 other.title()
             ));
         }
-        let from = self.stage.now();
         let fault = Fault {
-            id: record.faults.len(),
-            kind,
             member,
             instance,
             aim: request.target.clone(),
             delay: Duration::from_millis(delay),
             duration: request.duration_ms,
-            from,
-            to: from + duration,
-            ended: false,
-            has_survivors: false,
-            note: String::new(),
-            has_failed: false,
+            ..Fault::new(record.faults.len(), kind, self.stage.now(), duration)
         };
         record.faults.push(fault.clone());
         record.requests.fill(0);
@@ -282,6 +275,22 @@ impl Testbed {
         let task = tokio::spawn(self.clone().play(fault.clone(), begun));
         has_begun.await.map_err(|stopped| stopped.to_string())??;
         Ok((fault, task))
+    }
+
+    /// Records each loss of the application's leader that the lab has not caused as a fault, so that
+    /// all rules apply to it.
+    pub async fn adopt_outside_faults(self: Arc<Self>) {
+        let mut watcher = outside::Watcher::default();
+        loop {
+            sleep(outside::INTERVAL).await;
+            let mut record = self.stage.record();
+            if let Some(fault) = watcher.look(&mut record, self.stage.now(), self.limit) {
+                record.faults.push(fault.clone());
+                drop(record);
+                self.activate(&fault);
+                tokio::spawn(self.clone().play(fault, oneshot::channel().0));
+            }
+        }
     }
 
     /// Ends all faults early.

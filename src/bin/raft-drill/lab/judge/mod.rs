@@ -351,9 +351,9 @@ fn is_waiting(call: &Call, record: &Record) -> bool {
     call.method.queues() && call.ended >= record.end
 }
 
-/// The exit time of each client whose process was replaced by a new process. A process that exited
-/// without a replacement is left out, so that the lab still expects it to recover. This keeps
-/// another healthy process of the same program from hiding the crash.
+/// The exit time of each client whose process was replaced by a new process, or ended by the user.
+/// Any other process that exited is left out, so that the lab still expects it to recover. This
+/// keeps another healthy process of the same program from hiding the crash.
 fn exits(record: &Record) -> BTreeMap<&str, Ms> {
     // Processes are ordered by start time, so the map keeps the newest of each program.
     let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())
@@ -365,6 +365,14 @@ fn exits(record: &Record) -> BTreeMap<&str, Ms> {
             && let Some(end) = record.instances[id.index()].life_at(process.began)?.ended
         {
             return Some(end);
+        }
+        let has_ended = |fault: &&Fault| {
+            let id = process.instance.filter(|id| fault.kind == Kind::Outside && fault.hits(*id));
+            let life = id.and_then(|id| record.instances[id.index()].life_at(fault.from));
+            fault.from >= process.began && life.is_some_and(|life| life.ended.is_some())
+        };
+        if let Some(fault) = record.faults.iter().find(has_ended) {
+            return Some(fault.from);
         }
         let (latest, began) = youngest[process.program.as_str()];
         process.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)

@@ -29,7 +29,8 @@ fn step(fault: &Fault, target: Option<String>) -> String {
         0 => format!("{}s", ms / 1000),
         _ => format!("{ms}ms"),
     });
-    let parts: Vec<_> = [Some(fault.kind.name()), target, duration].into_iter().flatten().collect();
+    let kind = if fault.kind == Kind::Outside { Kind::KillInstance } else { fault.kind };
+    let parts: Vec<_> = [Some(kind.name()), target, duration].into_iter().flatten().collect();
     parts.join(":")
 }
 

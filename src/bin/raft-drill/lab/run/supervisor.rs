@@ -4,8 +4,12 @@ use super::ending::Ending;
 use crate::lab::application::command::{Application, Launcher, failure};
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{InstanceId, Roster};
+use crate::lab::outside;
 use crate::lab::record::Record;
+use rustix::process::Signal;
 use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -44,13 +48,14 @@ impl Supervisor<'_> {
             };
             let exited = stage.now();
             let application = slot.take().expect("the slot holds the command");
-            let failure = if is_stopped {
-                application.stop(Duration::from_millis(self.limit)).await;
-                None
+            let status = if is_stopped {
+                application.stop(Duration::from_millis(self.limit)).await
             } else {
-                failure(application.end().await)
+                application.end().await
             };
-            if is_stopped || is_caused_by_lab(&stage.record(), id, began, exited, self.limit) {
+            let failure = failure(status);
+            let is_killed = is_caused_by_lab(&stage.record(), id, began, exited, self.limit);
+            if is_stopped || is_killed || self.is_caused_by_user(id, began, status).await {
                 let keeps_down = |fault: &Fault| fault.kind.keeps_instance_down() && fault.hits(id);
                 stage.until_faults(|active| !active.iter().any(keeps_down)).await;
             } else if let Some(ending) = self.account(&name, exited, failure.as_deref()) {
@@ -58,6 +63,25 @@ impl Supervisor<'_> {
             }
             sleep(if failure.is_some() { RESTART_AFTER } else { REPEAT_AFTER }).await;
         }
+    }
+
+    /// Whether the user has ended the instance to cause a failover: by SIGKILL or SIGTERM, to which
+    /// a leader may also answer with the exit code 0. `began` is the instance's latest start.
+    async fn is_caused_by_user(
+        &self,
+        id: InstanceId,
+        began: Ms,
+        status: Option<ExitStatus>,
+    ) -> bool {
+        let stage = &self.launcher.stage;
+        if self.has_schedule || !stage.record().needs_failover() {
+            return false;
+        }
+        sleep(3 * outside::INTERVAL).await;
+        let is_adopted =
+            |fault: &Fault| fault.kind == Kind::Outside && fault.hits(id) && fault.from >= began;
+        let has_led = stage.record().faults.iter().any(is_adopted);
+        status.is_some_and(|status| is_signalled(status) || status.success() && has_led)
     }
 
     /// Records an exit that the lab did not cause. Returns `Some` if the exit ends the run.
@@ -81,6 +105,12 @@ impl Supervisor<'_> {
     }
 }
 
+/// Whether SIGKILL or SIGTERM has ended the command, or the child of its shell.
+fn is_signalled(status: ExitStatus) -> bool {
+    let signal = status.signal().or(status.code().map(|code| code - 128));
+    [Signal::KILL, Signal::TERM].iter().any(|known| signal == Some(known.as_raw()))
+}
+
 /// Whether the lab caused this exit, by killing the instance or by starting it while the cluster
 /// was down. A program may rightly give up at startup, and leave retries to its supervisor.
 fn is_caused_by_lab(record: &Record, id: InstanceId, began: Ms, exited: Ms, limit: Ms) -> bool {
@@ -101,6 +131,14 @@ fn is_caused_by_lab(record: &Record, id: InstanceId, began: Ms, exited: Ms, limi
 mod tests {
     use super::*;
     use crate::lab::instance::{Instance, Life};
+
+    #[test]
+    fn only_sigkill_and_sigterm_count_as_the_users_doing() {
+        let [killed, terminated, aborted] = [9, 15, 6].map(ExitStatus::from_raw);
+        let [of_shell, failed] = [137, 1].map(|code| ExitStatus::from_raw(code << 8));
+        let signalled = [killed, terminated, of_shell, aborted, failed].map(is_signalled);
+        assert_eq!(signalled, [true, true, true, false, false]);
+    }
 
     #[test]
     fn application_exit_is_excused_only_when_a_kill_or_cold_start_fault_caused_it() {

@@ -1,5 +1,6 @@
 //! What a run must have proved to pass, and the sentence that says what it has proved.
 
+use crate::lab::fault::Kind;
 use crate::lab::judge::probes::{Failover, Lack, Writes};
 use crate::lab::judge::{seconds, thousands};
 use crate::lab::ledger::Audit;
@@ -27,7 +28,10 @@ pub fn unproved_failover(
 ) -> Option<String> {
     let is_suspect = |failover: &&Failover| match failover.lack {
         Some(Lack::Abdication) => true,
-        Some(Lack::Successor) => record.faults[failover.fault].awaits_goal(),
+        Some(Lack::Successor) => {
+            let fault = &record.faults[failover.fault];
+            fault.awaits_goal() && fault.kind != Kind::Outside
+        }
         Some(Lack::Standby) | None => false,
     };
     if record.needs_failover() && tested(failovers).next().is_none() {
