@@ -90,6 +90,7 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     case.judge_work(&leased_keys, &mut judgement);
     case.judge_storms(&mut judgement);
     judgement.notes.extend(case.idle_faults());
+    judgement.tally.usage = tally::Usage::of(record, &judgement.tally);
     for earlier in &record.course.findings {
         let is_proved = |finding: &Finding| finding.is_like(earlier) && finding.doubt.is_none();
         if !judgement.findings.iter().any(is_proved) {

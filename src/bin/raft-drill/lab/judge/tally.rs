@@ -4,7 +4,10 @@ use super::Case;
 use super::leased_keys::NOTICED_WITHIN;
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
-use crate::lab::traffic::Ending;
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Method};
+use clap::ValueEnum as _;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// A client counts as using a member if it called that member within this time before a fault.
@@ -14,6 +17,7 @@ const RECENT: Ms = 10_000;
 /// a run.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
+    pub usage: Usage,
     /// Calls since the first fault, excluding keep-alives, watches, `Lock` and `Campaign`.
     pub calls: usize,
     pub calls_failed: usize,
@@ -43,6 +47,48 @@ pub struct Tally {
     pub instances: usize,
     /// The number of faults after which an application instance took over as leader.
     pub takeovers: usize,
+}
+
+/// The rules that concern the application, because it uses the feature that they check. A report
+/// lists only these as not tested.
+#[derive(Clone, Debug, Default)]
+pub struct Usage(BTreeSet<Rule>);
+
+impl Usage {
+    pub fn of(record: &Record, tally: &Tally) -> Self {
+        let (course, any) =
+            (&record.course, |is_use: fn(&Call) -> bool| record.calls.iter().any(is_use));
+        let is_used = |rule: &Rule| match rule {
+            Rule::Stalled | Rule::NeverRecovered | Rule::RetryStorm => any(Call::is_unary),
+            Rule::WatchAbandoned
+            | Rule::EventsSkipped
+            | Rule::EventsRepeated
+            | Rule::WatchStranded
+            | Rule::WatchesPiledUp => !record.watches.is_empty(),
+            Rule::LeaseLost | Rule::KeepAliveStopped => any(|call| call.lease != 0),
+            Rule::RegistrationLost | Rule::RegistrationUnleased => {
+                any(|call| call.method == Method::Put && call.lease != 0)
+            }
+            Rule::DeposedHolder | Rule::SelfDeadlock | Rule::LeaseNotRenewed => {
+                tally.locks > 0 && !course.knows_leader()
+            }
+            Rule::WriteRepeated => !course.asks_read && any(|call| call.plain_write().is_some()),
+            Rule::WorkStopped => !course.knows_leader() && any(|call| call.write.is_some()),
+            Rule::TwoLeaders | Rule::NoLeader => record.instances.len() > 1,
+            Rule::WriteLost | Rule::WriteDoubled => course.asks_write,
+            Rule::ReadWentBack
+            | Rule::NotReady
+            | Rule::SlowTakeover
+            | Rule::LongDowntime
+            | Rule::LeaseNotReleased
+            | Rule::NeedlessFailover => false,
+        };
+        Self(Rule::value_variants().iter().copied().filter(is_used).collect())
+    }
+
+    pub fn concerns(&self, rule: Rule) -> bool {
+        self.0.contains(&rule)
+    }
 }
 
 impl Tally {
@@ -109,10 +155,13 @@ impl Case<'_> {
     }
 
     /// Explains why `fault` affected no client during `window`. Returns `None` if it may have
-    /// affected a client.
+    /// affected a client, or if it aims at a feature that the application never uses.
     fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
         let (mut calls, mut watches) = (self.record.calls.iter(), self.record.watches.iter());
         let (is_met, why) = match fault.kind {
+            Kind::Compact if self.record.watches.is_empty() => return None,
+            Kind::LoseReply if calls.clone().all(|call| call.write.is_none()) => return None,
+            Kind::WithholdKeepAlives if calls.clone().all(|call| call.lease == 0) => return None,
             Kind::Compact => (
                 watches.any(|watch| {
                     watch.requested < fault.to && watch.ended >= fault.from

@@ -73,10 +73,13 @@ impl Report<'_> {
             let colour = if charge.fails { "bad" } else { "warn" };
             let link = self.link(charge.finding.rule);
             let link = link.map(|url| format!(" <a href=\"{}\">More</a>", escaped(&url)));
+            let evidence = self.evidence(charge).into_iter();
+            let evidence = evidence.map(|line| ["<p>", &escaped(&line), "</p>"].concat());
+            let evidence: String = evidence.collect();
             writeln!(
                 out,
                 "<li><header class=\"{colour}\">{head}</header><p><code>{place}</code></p>\
-                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>\n<pre>{}</pre>\n\
+                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>{evidence}\n<pre>{}</pre>\n\
                  <p class=\"faint\">{sentence}</p><pre class=\"command\">{}</pre></li>",
                 link.unwrap_or_default(),
                 escaped(&self.excerpt(charge).join("\n")),

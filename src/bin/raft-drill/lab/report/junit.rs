@@ -21,7 +21,14 @@ impl Report<'_> {
             _ => lack.map(|why| ("skipped", (*why).to_owned())),
         };
         let case = |rule: &Rule| {
-            (rule.name(), result(texts(*rule, true), untested.get(rule)), texts(*rule, false))
+            let mut evidence = charges.iter().flat_map(|charge| &charge.evidence);
+            let explains = evidence.any(|charge| charge.finding.rule == *rule);
+            let skip = if explains {
+                Some(&"see the evidence of another finding")
+            } else {
+                untested.get(rule)
+            };
+            (rule.name(), result(texts(*rule, true), skip), texts(*rule, false))
         };
         let mut cases: Vec<_> = Rule::value_variants().iter().map(case).collect();
         let command = result(reason.clone().unwrap_or_default(), None);

@@ -5,7 +5,7 @@ mod html;
 mod junit;
 
 use super::fault::{Fault, Ms};
-use super::finding::Rule;
+use super::finding::{Finding, Rule};
 use super::judge::probes::{Downtime, Takeover};
 use super::judge::{self, Recovery, quoted, seconds};
 use super::record::{Process, Record};
@@ -144,10 +144,28 @@ impl<'r> Report<'r> {
             json!({
                 "rule": charge.finding.rule.name(),
                 "fails": charge.fails, "head": head, "place": place, "what": what, "remedy": remedy,
-                "excerpt": excerpt.join("\n"),
+                "evidence": self.evidence(charge), "excerpt": excerpt.join("\n"),
             })
         };
         self.verdict.charges.iter().map(finding).collect()
+    }
+
+    /// A line for each finding that explains `charge`.
+    fn evidence(&self, charge: &Charge) -> Vec<String> {
+        let line = |other: &Charge| {
+            let Finding { rule, client, what, .. } = &other.finding;
+            format!("Evidence, {}: {client}, {}: {what}", rule.name(), self.occasion(other))
+        };
+        charge.evidence.iter().map(line).collect()
+    }
+
+    /// The fault at which the findings of `charge` began, and their number.
+    fn occasion(&self, Charge { finding, count, .. }: &Charge) -> String {
+        let fault = judge::fault_at(self.record, finding.at).map_or_else(
+            || "before the first fault".to_owned(),
+            |fault| format!("at fault {}, {}", fault.id + 1, fault.title()),
+        );
+        if *count > 1 { format!("{fault} ({count} times in all)") } else { fault }
     }
 
     fn excerpt(&self, charge: &Charge) -> Vec<String> {
@@ -197,7 +215,8 @@ impl<'r> Report<'r> {
             tally.replies_lost,
         )];
         let mut lacks: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for (rule, why) in &self.verdict.untested {
+        let untested = self.verdict.untested.iter();
+        for (rule, why) in untested.filter(|(rule, _)| tally.usage.concerns(**rule)) {
             lacks.entry(why).or_default().push(rule.name());
         }
         for (kind, why) in &course.omitted {
@@ -223,13 +242,9 @@ impl<'r> Report<'r> {
     }
 
     /// The four texts of a finding: its heading, its time and call, what happened, and the remedy.
-    fn wording(&self, Charge { finding, count, fails }: &Charge) -> [String; 4] {
-        let fault = judge::fault_at(self.record, finding.at).map_or_else(
-            || "before the first fault".to_owned(),
-            |fault| format!("at fault {}, {}", fault.id + 1, fault.title()),
-        );
+    fn wording(&self, charge: &Charge) -> [String; 4] {
+        let Charge { finding, fails, .. } = charge;
         let level = if *fails { "FAILED" } else { "warning" };
-        let again = if *count > 1 { format!(" ({count} times in all)") } else { String::new() };
         let weight = if *fails { "fails only under --strict" } else { "does not fail the run" };
         let doubt = finding.doubt.map(|why| format!(" This {weight}: {why}."));
         let time = self.wall_clock(finding.at).to_rfc3339_opts(SecondsFormat::Millis, true);
@@ -237,7 +252,12 @@ impl<'r> Report<'r> {
             if finding.key.is_empty() { "without a key".into() } else { quoted(&finding.key) };
         let call = finding.method.map(|method| format!(" {} {key}", method.name()));
         [
-            format!("{level} {}: {}, {fault}{again}", finding.rule.name(), finding.client),
+            format!(
+                "{level} {}: {}, {}",
+                finding.rule.name(),
+                finding.client,
+                self.occasion(charge)
+            ),
             format!("{time}{}", call.unwrap_or_default()),
             format!("{}{}", finding.what, doubt.unwrap_or_default()),
             finding.rule.remedy().to_owned(),
@@ -253,7 +273,12 @@ impl<'r> Report<'r> {
         let lines = self.wording(charge).into_iter().chain(self.link(charge.finding.rule));
         let excerpt = self.excerpt(charge).into_iter().map(|line| format!("  {line}"));
         let repeat = (!command.is_empty()).then(|| format!("{sentence}\n    {command}"));
-        lines.chain(excerpt).chain(repeat).collect::<Vec<_>>().join("\n  ")
+        lines
+            .chain(self.evidence(charge))
+            .chain(excerpt)
+            .chain(repeat)
+            .collect::<Vec<_>>()
+            .join("\n  ")
     }
 
     /// The measurements for `fault`: the slowest client's wait, the application's downtime, and the
@@ -391,11 +416,12 @@ mod tests {
                     "at node1: failed",
                     "| &lt;b&gt; [redacted]",
                     "a &lt; b",
-                    "Not tested: watch-abandoned, watches-piled-up: no watch broke.",
+                    "Tested: faults: 1 of 1",
                 ];
                 let places = parts.map(|part| text.find(part).expect(part));
                 assert!(places.is_sorted(), "{text}");
             }
+            assert!(!html.contains("watch-abandoned"), "the client has no watch");
             assert_eq!(html.contains("href"), manual.is_some());
             assert!(junit.contains(r#"failures="1" errors="0" skipped="24""#), "{junit}");
         }

@@ -27,7 +27,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use player::Player;
 use raft_node::cli::local_path;
-use schedule::{Scenario, Step};
+use schedule::{Origin, Scenario, Step};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -218,20 +218,25 @@ impl RunArgs {
     }
 }
 
-/// The steps of `scenario` that this lab can play. The other steps are recorded as omitted.
+/// The steps of `scenario` that this lab can play. The other steps are recorded as omitted, unless
+/// they only came with a group, and aim at logins or instances that the application does not have.
 fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String> {
     let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
-    let (mut steps, mut omitted) = (Vec::new(), Vec::new());
+    let (mut steps, mut omitted, mut first_obstacle) = (Vec::new(), Vec::new(), None);
     for step in scenario.steps_for(instances) {
         let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
         let lack = lacks_standby.then_some("a fault that targets a standby needs two instances");
-        match testbed.obstacle(step.kind).or(lack) {
+        let obstacle = testbed.obstacle(step.kind).or(lack);
+        first_obstacle = first_obstacle.or(obstacle);
+        let is_unused = step.kind.ends_tokens() || step.kind.hits_instance() && instances < 2;
+        match obstacle {
+            Some(_) if is_unused && step.origin != Origin::Named => {}
             Some(why) if omitted.contains(&(step.kind, why)) => {}
             Some(why) => omitted.push((step.kind, why)),
             None => steps.push(step.clone()),
         }
     }
-    if let Some((_, why)) = omitted.first().filter(|_| steps.is_empty()) {
+    if let Some(why) = first_obstacle.filter(|_| steps.is_empty()) {
         return Err(format!("none of this scenario's faults can be injected: {why}"));
     }
     steps.iter().try_for_each(|step| step.check_size(members, instances))?;

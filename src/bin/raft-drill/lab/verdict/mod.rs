@@ -1,10 +1,11 @@
 //! The verdict of a run, as a pure function of its record.
 
+mod charges;
 mod proof;
 mod standard;
 
 use super::fault::Ms;
-use super::finding::{Finding, Rule};
+use super::finding::Rule;
 use super::judge::probes::{Downtime, Failover, Takeover, Writes};
 use super::judge::{self, Judgement, Recovery, Tally};
 use super::record::Record;
@@ -13,6 +14,7 @@ use clap::ValueEnum as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use charges::Charge;
 pub use proof::tested;
 pub use standard::Standard;
 
@@ -42,15 +44,6 @@ pub enum Outcome {
     Failed,
     /// The run proves nothing.
     Inconclusive,
-}
-
-/// A group of findings with the same `rule`, `client` and `doubt` fields. The first finding
-/// represents the group.
-pub struct Charge {
-    pub finding: Finding,
-    pub count: usize,
-    /// Whether the findings fail the run. If not, they are warnings.
-    pub fails: bool,
 }
 
 pub struct Verdict {
@@ -89,11 +82,13 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let mut judgement = judge::judge(record, standard.limit);
     let excesses = standard.excesses(record, &judgement);
     let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
-    let charges = charges(findings.collect(), standard);
+    let charges = charges::of(record, findings, standard);
     let (outcome, reason) = weigh(record, standard, &judgement, &charges);
     let Judgement { tally, slowest, downtimes, takeovers, failovers, writes, mut notes, .. } =
         judgement;
-    let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
+    let is_silent = |rule: &&Rule| {
+        charges.iter().flat_map(Charge::with_evidence).all(|charge| charge.finding.rule != **rule)
+    };
     let silent = Rule::value_variants().iter().filter(is_silent);
     let lack = |rule: Rule| match rule {
         Rule::SlowTakeover if standard.takeover_max.is_none() => Some(NO_LIMIT),
@@ -171,20 +166,6 @@ fn weigh(
     }
 }
 
-fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
-    let mut grouped = BTreeMap::new();
-    for mut finding in findings {
-        let is_tolerated = standard.tolerated.contains(&finding.rule);
-        let fails = !is_tolerated && (standard.is_strict || finding.doubt.is_none());
-        finding.doubt = finding.doubt.or(is_tolerated.then_some("see --tolerate"));
-        let kind = (finding.rule, finding.client.clone(), finding.doubt);
-        grouped.entry(kind).or_insert(Charge { finding, count: 0, fails }).count += 1;
-    }
-    let mut charges: Vec<Charge> = grouped.into_values().collect();
-    charges.sort_by_key(|charge| (!charge.fails, charge.finding.at));
-    charges
-}
-
 /// Returns a reason to call the run inconclusive if the lab itself may have broken the application.
 /// That is the case if the application crashed or became unready just when `--change-watched`
 /// created its counter key, which the application may be unable to decode. Returns `None` if
@@ -192,7 +173,8 @@ fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
 fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
     let key = judge::quoted(record.course.invented_key.as_ref()?);
     let is_early = |at: Ms| judge::fault_at(record, at).is_some_and(|fault| fault.id == 0);
-    let failures = || charges.iter().filter(|charge| charge.fails).map(|charge| &charge.finding);
+    let all = || charges.iter().flat_map(Charge::with_evidence);
+    let failures = || all().filter(|charge| charge.fails).map(|charge| &charge.finding);
     let has_crashed = record.course.crashes.first().is_some_and(|at| is_early(*at));
     let is_suspect = has_crashed && record.course.failure.is_some()
         || failures().any(|finding| finding.rule == Rule::NotReady && is_early(finding.at));

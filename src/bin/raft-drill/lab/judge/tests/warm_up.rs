@@ -3,6 +3,7 @@
 use super::probes::answers;
 use super::{process, put, read, record, watch};
 use crate::lab::fault::{Kind, Ms};
+use crate::lab::finding::Rule;
 use crate::lab::instance::Answer::{No, Yes};
 use crate::lab::instance::{Instance, InstanceId, Life, Roster};
 use crate::lab::judge::judge;
@@ -84,7 +85,9 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
         "Not tested: fault 1, compact node1: no watch was open."
     );
     assert!(notes(Kind::Kill, 0, 1).ends_with("no client used that member."));
-    assert!(notes(Kind::LoseReply, 0, 0).ends_with("no client wrote."));
+    let writer = Record { calls: vec![put("a", 1, 0)], ..record(Kind::LoseReply) };
+    assert!(judge(&writer, 11_000).notes[0].ends_with("no client wrote."));
+    assert_eq!(notes(Kind::LoseReply, 0, 0), "", "the application never writes");
     assert_eq!([notes(Kind::Compact, 0, 0), notes(Kind::Kill, 0, 0)], [""; 2]);
 }
 
@@ -105,4 +108,13 @@ fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() 
     };
     assert!(notes(40_000).ends_with("the instance's lease outlasted the fault."));
     assert_eq!(notes(15_000), "");
+}
+
+#[test]
+fn rule_is_listed_as_not_tested_only_if_the_application_uses_its_feature() {
+    let concerns =
+        |record: &Record| judge(record, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
+    let watches = vec![watch(1, 0, 0, 60_000, Ending::Cancelled)];
+    assert!(concerns(&Record { watches, ..record(Kind::Kill) }));
+    assert!(!concerns(&record(Kind::Kill)));
 }
