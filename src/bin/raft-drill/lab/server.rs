@@ -1,7 +1,7 @@
 //! The lab's page and its JSON API, and the client of `lab fault`.
 
 use super::application::workload::Workload;
-use super::fault::{Fault, Kind, Request, member_name};
+use super::fault::{Fault, Kind, Ms, Request, member_name};
 use super::judge::{probes, processes, warm_up};
 use super::load::Load;
 use super::outside;
@@ -29,6 +29,8 @@ use tokio::sync::Mutex;
 
 /// The maximum number of faults, elections and role changes in a response. The latest are kept.
 const SHOWN_MAX: usize = 200;
+/// A response marks the writes of this time, which is the span of the page's timeline.
+const MARKED_FOR: Ms = 90_000;
 /// The response of `/api/application` is cached for this multiple of the time it took to compute.
 /// Otherwise, in a long run, refreshing the web page would take CPU time from the application.
 const VIEW_LIFETIME: u32 = 10;
@@ -155,12 +157,19 @@ fn latest<T>(all: &[T]) -> &[T] {
     &all[all.len().saturating_sub(SHOWN_MAX)..]
 }
 
-fn lane_json(lane: &probes::Lane) -> Value {
+fn lane_json(record: &Record, lane: &probes::Lane, now: Ms) -> Value {
+    let marks = probes::marks(record, lane.id, now.saturating_sub(MARKED_FOR)).into_iter();
+    let writes = marks.map(
+        |(mark, time)| json!({"state": mark.name(), "from_ms": time.start, "to_ms": time.end}),
+    );
     let periods = latest(&lane.periods).iter().map(|(state, time)| {
         let state = state.name();
         json!({"state": state, "from_ms": time.start, "to_ms": time.end})
     });
-    json!({"number": lane.id, "name": lane.name, "periods": periods.collect::<Vec<_>>()})
+    json!({
+        "number": lane.id, "name": lane.name, "periods": periods.collect::<Vec<_>>(),
+        "writes": writes.collect::<Vec<_>>(),
+    })
 }
 
 async fn state(State(site): State<Site>) -> Json<Value> {
@@ -181,11 +190,12 @@ async fn state(State(site): State<Site>) -> Json<Value> {
             "duration_ms": kind.default_duration(),
         })
     };
+    let lanes = probes::lanes(&record, now);
     Json(json!({
         "now_ms": now,
         "is_scheduled": site.has_schedule,
         "awaited": warm_up::awaited(&record, now).map(|awaited| awaited.describe(&record)),
-        "instances": probes::lanes(&record, now).iter().map(lane_json).collect::<Vec<_>>(),
+        "instances": lanes.iter().map(|lane| lane_json(&record, lane, now)).collect::<Vec<_>>(),
         "system": site.testbed.system(),
         "leader": record.leader.map(member_name),
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
@@ -221,7 +231,7 @@ fn view(record: &Record, standard: &Standard) -> String {
     let instances = processes::views(record, standard.limit, &verdict.culprits());
     let view = json!({
         "instances": instances, "findings": report.findings(), "faults": latest(&report.faults()),
-        "blind_spot": null,
+        "blind_spot": null, "summary": verdict.summary,
     });
     record.secrets.redact(&view.to_string())
 }

@@ -5,7 +5,10 @@ import { clock, millis } from "../lib/format.js";
 import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 
 /** @import { Interval } from "./axis.js" */
-/** @typedef {Interval & {role: string, label?: string}} Period the role is the bar's class */
+/**
+ * @typedef {Interval & {role: string, label?: string, isStrip?: boolean}} Period The role is the
+ *   bar's class. A strip is drawn below the lane's other bars.
+ */
 /** @typedef {Interval & {label: string, isHarmless?: boolean}} Mark */
 
 /** @type {Record<string, string>} */
@@ -18,7 +21,7 @@ const ROLES = {
 const labelOf = ({ role, label }) => label ?? ROLES[role];
 
 /** Sizes in pixels. They must match the style sheet's sizes for the names beside the lanes. */
-const [TOP, LANE, BAR, NAMES, LETTER] = [30, 34, 26, 76, 7];
+const [TOP, LANE, BAR, NAMES, LETTER, STRIP] = [30, 34, 26, 76, 7, 4];
 
 /**
  * @param {Period} period
@@ -29,10 +32,11 @@ const [TOP, LANE, BAR, NAMES, LETTER] = [30, 34, 26, 76, 7];
 function bar(period, y, span, width) {
   const [left, right] = [place(span, period.from), place(span, period.to)];
   const name = labelOf(period);
-  const fits = (right - left) * width / 100 > name.length * LETTER + 16;
+  const fits = !period.isStrip && (right - left) * width / 100 > name.length * LETTER + 16;
+  const shape = period.isStrip ? { y: y + BAR + 1, height: STRIP } : { y, height: BAR, rx: 4 };
   return h("g.period", { class: period.role },
     h("title", {}, `${name} from ${clock(period.from)}, for ${millis(period.to - period.from)}`),
-    h("rect", { ...extent(span, period), y, height: BAR, rx: 4 }),
+    h("rect", { ...extent(span, period), ...shape }),
     fits && h("text", { x: percent(left), dx: 9, y: y + 17.5 }, name));
 }
 

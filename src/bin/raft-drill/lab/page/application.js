@@ -18,8 +18,8 @@ import { problem } from "../../../../api/admin/console/lib/widgets.js";
  * @property {boolean} has_failed
  */
 /**
- * @typedef {{fails: boolean} & Record<"head" | "place" | "what" | "remedy" | "excerpt", string>}
- *   Finding
+ * @typedef {{fails: boolean, evidence: string[]}
+ *   & Record<"head" | "place" | "what" | "remedy" | "excerpt", string>} Finding
  * @typedef {{id: number} & Record<"successor" | "takeover_ms" | "downtime_ms", number | null>}
  *   Figures
  */
@@ -29,6 +29,7 @@ import { problem } from "../../../../api/admin/console/lib/widgets.js";
  * @property {Finding[]} findings
  * @property {Figures[]} faults
  * @property {string | null} blind_spot
+ * @property {string | null} [summary] what the run has proved about failovers and writes
  */
 
 const ROWS_MAX = 6;
@@ -69,15 +70,17 @@ function card(instance) {
 }
 
 /** @param {Finding} finding */
-const finding = ({ fails, head, place, what, remedy, excerpt }) =>
+const finding = ({ fails, head, place, what, remedy, evidence, excerpt }) =>
   h("li", { key: place + head.split(":")[0], class: fails ? "bad" : "warn" },
     h("h3", {}, head), h("p", {}, what), h("p.faint", {}, remedy),
-    h("details", {}, h("summary", {}, place), h("pre", {}, excerpt)));
+    h("details", {}, h("summary", {}, place),
+      evidence.map((line) => h("p", {}, line)), h("pre", {}, excerpt)));
 
 /** @param {Application} application */
-export const application = ({ instances, findings, blind_spot: blindSpot }) =>
+export const application = ({ instances, findings, blind_spot: blindSpot, summary }) =>
   h("section.card", { id: "application" },
-    h("header", {}, h("h2", {}, "Your application")),
+    h("header", {}, h("h2", {}, "Your application"),
+      summary && h("span.small", { id: "summary" }, summary)),
     problem(blindSpot ?? ""),
     instances.length === 0 && !blindSpot
       && h("p.faint", {}, "No client is connected. Start yours with the endpoints above."),

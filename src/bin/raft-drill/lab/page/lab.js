@@ -1,4 +1,4 @@
-// The lab's page: a button for each fault, the user's application, and the timeline.
+// The lab's page: the user's application, the timeline, and a button for each fault.
 
 import { act, h, mount, patch, redraw } from "../../../../api/admin/console/lib/dom.js";
 import { counted, reason } from "../../../../api/admin/console/lib/format.js";
@@ -10,9 +10,11 @@ import { timeline, words } from "./timeline.js";
 /** @import { Fault, Kind, State } from "./timeline.js" */
 
 const [POLL_MS, APPLICATION_POLL_MS] = [200, 500];
+/** The lab knows of two leaders only after both probes have answered again. */
+const PROBE_LAG_MS = 1500;
 const GROUPS = {
-  members: "Members", network: "Between members", clients: "Between client and member",
-  protocol: "Protocol", instances: "Your application's instances",
+  instances: "Your application's instances", members: "Members", network: "Between members",
+  clients: "Between client and member", protocol: "Protocol",
 };
 const DURATIONS = { "2 s": 2000, "5 s": 5000, "30 s": 30000 };
 /** The default duration of a fault. The user's choice applies only to faults with this default. */
@@ -106,22 +108,35 @@ const loadControls = ({ load, is_scheduled: isScheduled }) => [
   }, load.running ? "Stop the load" : "Start a load"),
 ];
 
+/**
+ * The state in the page's header. Two leaders of the application outrank the cluster's state.
+ * @param {State | null} state
+ */
+function headline(state) {
+  const rivals = state?.instances.filter(({ periods }) => periods.some((period) =>
+    period.state === "two-leaders" && period.to_ms + PROBE_LAG_MS > state.now_ms)) ?? [];
+  if (rivals.length > 1) {
+    return { text: `${rivals.map(({ name }) => name).join(" and ")} lead`, isSplit: true };
+  }
+  if (!state?.leader) return { text: "no leader" };
+  return { text: `${state.leader} leads in term ${state.elections.at(-1)?.term}`, isGood: true };
+}
+
 const root = /** @type {HTMLElement} */ (document.getElementById("app"));
 
 mount(() => {
-  const leader = outage ? null : state?.leader;
-  const verdict = leader ? `${leader} leads in term ${state?.elections.at(-1)?.term}` : "no leader";
+  const { text, isGood, isSplit } = headline(outage ? null : state);
   patch(root, [
-    h("header.top", {},
+    h("header.top", { class: isSplit && "bad" },
       h("h1.brand", {},
         h("img", { src: "api/admin/console/icon.svg", alt: "", width: 22, height: 22 }),
         state?.system === "etcd" ? "raft-node lab, with etcd" : "raft-node lab"),
       h("code", {}, state?.members.map(({ endpoint }) => endpoint).join(",")),
-      h("span.state", { id: "verdict", class: leader ? "good" : "bad", role: "status" }, verdict)),
+      h("span.state", { id: "verdict", class: isGood ? "good" : "bad", role: "status" }, text)),
     h("main", {}, state
       ? [problem(outage), h("div.stack", {},
-        !state.is_scheduled && controls(state),
-        timeline(state, observed.faults, origin, loadControls(state)), application(observed))]
+        application(observed), timeline(state, observed.faults, origin, loadControls(state)),
+        !state.is_scheduled && controls(state))]
       : pending(outage)),
   ]);
 });

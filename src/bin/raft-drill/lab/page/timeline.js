@@ -1,4 +1,4 @@
-// The timeline on the lab's page: a lane for each member and each instance, and the latest events.
+// The timeline on the lab's page: a lane for each instance and each member, and the latest events.
 
 import { lanes } from "../../../../api/admin/console/cluster/lanes.js";
 import { h } from "../../../../api/admin/console/lib/dom.js";
@@ -13,13 +13,19 @@ import { clock, millis } from "../../../../api/admin/console/lib/format.js";
  * @typedef {{name: string, group: string, help: string, global: boolean, duration_ms: number}} Kind
  */
 /**
+ * @typedef {object} InstanceLane
+ * @property {string} name
+ * @property {(Time & {state: keyof STATES})[]} periods
+ * @property {(Time & {state: keyof WRITES})[]} writes
+ */
+/**
  * @typedef {object} State
  * @property {number} now_ms
  * @property {boolean} is_scheduled whether a schedule, rather than the user, injects the faults
  * @property {string} system the program that the members run
  * @property {string | null} leader
  * @property {{name: string, endpoint: string, periods: (Time & {role: Role})[]}[]} members
- * @property {{name: string, periods: (Time & {state: keyof STATES})[]}[]} instances
+ * @property {InstanceLane[]} instances
  * @property {string | null} awaited the condition that the first fault is waiting for
  * @property {{at_ms: number, leader: string, term: number}[]} elections
  * @property {Fault[]} faults
@@ -39,6 +45,7 @@ const STATES = {
   leads: "leads", works: "works", runs: "runs", down: "down", frozen: "frozen", stopped: "stopped",
   "two-leaders": "two leaders",
 };
+const WRITES = { acknowledged: "acknowledged", doubled: "doubled", lost: "lost" };
 
 /** @param {string} name */
 export const words = (name) =>
@@ -94,10 +101,13 @@ export function timeline(state, figures, origin, controls) {
     ({ from: origin + time.from_ms, to: origin + Math.min(time.to_ms, now) });
   const ofMembers = members.map(({ name, periods }) =>
     ({ name, periods: periods.map((period) => ({ role: period.role, ...interval(period) })) }));
-  const ofInstances = instances.map(({ name, periods }) => ({
+  const ofInstances = instances.map(({ name, periods, writes }) => ({
     name,
-    periods: periods.map((one) =>
-      ({ role: one.state, label: STATES[one.state], ...interval(one) })),
+    periods: [
+      ...periods.map((one) => ({ role: one.state, label: STATES[one.state], ...interval(one) })),
+      ...writes.map((one) =>
+        ({ role: one.state, label: `${one.state} writes`, isStrip: true, ...interval(one) })),
+    ],
   }));
   const marks = faults.map((fault) => ({ ...interval(fault), label: title(fault) }));
   const from = origin + Math.max(now - SPAN_MAX_MS, 0);
@@ -107,8 +117,9 @@ export function timeline(state, figures, origin, controls) {
     h("header", {}, h("h2", {}, "Timeline"), controls),
     state.is_scheduled && state.awaited
       && h("p.faint", {}, `The faults wait for ${state.awaited}.`),
-    lanes([...ofMembers, ...ofInstances], marks, span, width),
-    legend("Members", ROLES),
+    lanes([...ofInstances, ...ofMembers], marks, span, width),
     instances.length > 0 && legend("Instances", STATES),
+    instances.some(({ writes }) => writes.length > 0) && legend("Writes", WRITES),
+    legend("Members", ROLES),
     events(state, figures, origin));
 }

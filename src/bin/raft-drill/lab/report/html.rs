@@ -2,7 +2,7 @@
 
 use super::{Report, escaped};
 use crate::lab::fault::{Ms, member_name};
-use crate::lab::judge::probes::{self, State};
+use crate::lab::judge::probes::{self, Mark, State};
 use crate::lab::record::Role;
 use crate::lab::verdict::Outcome;
 use crate::shared::html::{PAGE, STYLE};
@@ -40,6 +40,20 @@ impl From<State> for Paint {
     }
 }
 
+impl From<Mark> for Paint {
+    fn from(mark: Mark) -> Self {
+        let label = match mark {
+            Mark::Acknowledged => "acknowledged writes",
+            Mark::Doubled => "doubled writes",
+            Mark::Lost => "lost writes",
+        };
+        Self { class: mark.name(), label }
+    }
+}
+
+/// The columns about the application follow the fault's name, so that a phone shows them.
+const FIRST_COLUMNS: [&str; 3] = ["fault", "takeover", "down"];
+
 type Lane = (String, Vec<(Paint, Range<Ms>)>);
 
 impl Report<'_> {
@@ -59,6 +73,9 @@ impl Report<'_> {
             escaped(&self.conclusion()),
             escaped(&self.title),
         )?;
+        if let (Some(_), Some(summary)) = (&self.verdict.reason, &self.verdict.summary) {
+            writeln!(out, "<p>{summary}</p>")?;
+        }
         self.write_timeline(out)?;
         self.write_findings(out)?;
         self.write_table(out)?;
@@ -95,12 +112,14 @@ impl Report<'_> {
 
     fn write_table(&self, out: &mut String) -> fmt::Result {
         write!(out, "<h2>Faults</h2>\n<figure><table><tr>")?;
-        self.head().iter().try_for_each(|cell| write!(out, "<th>{cell}</th>"))?;
+        let head = self.head();
+        let mut order: Vec<usize> = (0..head.len()).collect();
+        order.sort_by_key(|at| FIRST_COLUMNS.iter().take_while(|name| **name != head[*at]).count());
+        order.iter().try_for_each(|at| write!(out, "<th>{}</th>", head[*at]))?;
         for fault in &self.record.faults {
             write!(out, "</tr>\n<tr title=\"{}\">", escaped(&fault.kind.help()))?;
-            self.row(fault)
-                .iter()
-                .try_for_each(|cell| write!(out, "<td>{}</td>", escaped(cell)))?;
+            let row = self.row(fault);
+            order.iter().try_for_each(|at| write!(out, "<td>{}</td>", escaped(&row[*at])))?;
         }
         writeln!(
             out,
@@ -120,10 +139,9 @@ impl Report<'_> {
             )
         };
         let instance = |lane: probes::Lane| {
-            (
-                lane.name,
-                lane.periods.into_iter().map(|(state, time)| (state.into(), time)).collect(),
-            )
+            let periods = lane.periods.into_iter().map(|(state, time)| (state.into(), time));
+            let marks = probes::marks(record, lane.id, 0).into_iter();
+            (lane.name, periods.chain(marks.map(|(mark, time)| (mark.into(), time))).collect())
         };
         let members: Vec<Lane> = (0..record.lanes.len()).map(member).collect();
         let instances: Vec<Lane> = probes::lanes(record, end).into_iter().map(instance).collect();
@@ -138,8 +156,8 @@ impl Report<'_> {
             )?;
         }
         writeln!(out, "</div>")?;
-        write_lanes(out, &members, end)?;
         write_lanes(out, &instances, end)?;
+        write_lanes(out, &members, end)?;
         write!(out, "<div class=\"axis\">")?;
         let steps = [5, 10, 30, 60, 120, 300, 600, 1800].map(|seconds| seconds * 1000);
         let step = steps.into_iter().find(|step| end / step < TICKS_MAX).unwrap_or(end);
@@ -147,8 +165,8 @@ impl Report<'_> {
             write!(out, "<span {}>{} s</span>", place(&(at..at), end), at / 1000)?;
         }
         writeln!(out, "</div>")?;
-        write_legend(out, "Members", &members)?;
         write_legend(out, "Instances", &instances)?;
+        write_legend(out, "Members", &members)?;
         writeln!(out, "</figure>")
     }
 }
@@ -204,7 +222,8 @@ mod tests {
 
     #[test]
     fn lab_style_sheets_define_a_class_for_every_state_of_an_application_instance() {
-        for class in State::ALL.map(|state| format!(".{}", state.name())) {
+        let names = State::ALL.map(State::name).into_iter().chain(Mark::ALL.map(Mark::name));
+        for class in names.map(|name| format!(".{name}")) {
             assert!(OWN_STYLE.contains(&class), "{class}");
             assert!(include_str!("../page/lab.css").contains(&class), "{class}");
         }

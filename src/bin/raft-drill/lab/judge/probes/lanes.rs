@@ -5,6 +5,7 @@ use super::leaders::overlaps;
 use super::readiness::are_standbys_ready;
 use crate::lab::fault::Ms;
 use crate::lab::instance::{Answer, Instance, InstanceId, Roster};
+use crate::lab::ledger::{Entry, Fate};
 use crate::lab::record::Record;
 use crate::lab::times::Times;
 use std::ops::Range;
@@ -12,6 +13,10 @@ use std::ops::Range;
 /// An auto-discovered client that exits within this time counts as a one-off tool, and gets no row
 /// in the timeline.
 const MOMENT: Ms = 2000;
+/// One mark covers all writes that follow each other within this time.
+const MARK_GAP_MAX: Ms = 700;
+/// The length of the mark for a single write.
+const MARK_LENGTH: Ms = 100;
 
 /// An instance's state in the timeline. If several states apply, the first listed is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,49 @@ impl State {
             Self::Runs => "runs",
         }
     }
+}
+
+/// What became of the writes of an instance, as a mark in its lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    Acknowledged,
+    Doubled,
+    Lost,
+}
+
+impl Mark {
+    /// In the order of drawing, so that a lost write is never covered.
+    pub const ALL: [Self; 3] = [Self::Acknowledged, Self::Doubled, Self::Lost];
+
+    /// The mark's name in the API and in the style sheets.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Acknowledged => "acknowledged",
+            Self::Doubled => "doubled",
+            Self::Lost => "lost",
+        }
+    }
+
+    fn applies(self, entry: &Entry) -> bool {
+        match self {
+            Self::Acknowledged => entry.acknowledged().is_some(),
+            Self::Doubled => matches!(entry.fate, Fate::Doubled(_)),
+            Self::Lost => matches!(entry.fate, Fate::Lost(_)),
+        }
+    }
+}
+
+/// The marks for the writes that were sent to instance `id` from `since` on.
+pub fn marks(record: &Record, id: InstanceId, since: Ms) -> Vec<(Mark, Range<Ms>)> {
+    let entries = record.ledger.sent_since(since).iter().filter(|entry| entry.instance == id);
+    let spans = |mark: Mark| {
+        let marked = entries.clone().filter(|entry| mark.applies(entry));
+        let times = marked.map(|entry| entry.acknowledged().unwrap_or(entry.sent));
+        let joined: Times = times.map(|at| at..at + MARK_GAP_MAX).collect();
+        let trim = |span: Range<Ms>| (mark, span.start..span.end - MARK_GAP_MAX + MARK_LENGTH);
+        joined.spans().map(trim).collect::<Vec<_>>()
+    };
+    Mark::ALL.into_iter().flat_map(spans).collect()
 }
 
 pub struct Lane {

@@ -26,7 +26,7 @@ pub use allowance::allowance;
 pub(super) use conduct::starts;
 pub use durability::Writes;
 pub use failovers::{Failover, Lack};
-pub use lanes::{Lane, State, lanes};
+pub use lanes::{Lane, Mark, State, lanes, marks};
 pub use readiness::Downtime;
 
 /// The next fault waits at most this long for a lease to expire.

@@ -6,7 +6,7 @@ use super::probes::{END, LIMIT, failover, hit};
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
 use crate::lab::instance::{Answers, InstanceId};
-use crate::lab::judge::probes::Downtime;
+use crate::lab::judge::probes::{Downtime, Mark, marks};
 use crate::lab::judge::recovery::is_pending;
 use crate::lab::judge::{judge, thousands};
 use crate::lab::ledger::{Counts, Ledger, Number, Reply};
@@ -182,4 +182,11 @@ fn lab_delays_the_next_fault_until_writes_are_acknowledged_again() {
         [30_000, 45_000, 60_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
     };
     assert_eq!([pending(40), pending(120)], [[true, false, false], [true, true, false]]);
+}
+
+#[test]
+fn lane_marks_the_acknowledged_and_the_lost_writes_of_its_instance() {
+    let marks = |index| marks(&lossy(), InstanceId::from_index(index), 0);
+    assert_eq!(marks(0), [(Mark::Acknowledged, 0..10_000), (Mark::Lost, 9200..10_000)]);
+    assert_eq!(marks(1), [(Mark::Acknowledged, 16_000..END)]);
 }
