@@ -1,6 +1,8 @@
-// An election with two common mistakes. careful.go is the same without them.
+// An order service with four common mistakes. careful.go is the same without them.
 //
 //	raft-drill lab run --instances 2 \
+//		--write 'http://127.0.0.1:800$LAB_INSTANCE/orders/$LAB_NUMBER' \
+//		--read 'http://127.0.0.1:800$LAB_INSTANCE/orders' \
 //		--leads 'http://127.0.0.1:800$LAB_INSTANCE/leader' -- go run careless.go
 //
 // The service listens on the port of its argument (8000) plus LAB_INSTANCE.
@@ -22,11 +24,25 @@ import (
 )
 
 var leads atomic.Bool
+var unstored = make(chan string, 10000)
 
-func serveProbes() {
+func serve(client *clientv3.Client) {
 	http.HandleFunc("/", func(response http.ResponseWriter, request *http.Request) {
-		if request.URL.Path == "/leader" && !leads.Load() {
+		if request.URL.Path != "/ready" && !leads.Load() {
 			response.WriteHeader(http.StatusServiceUnavailable)
+		} else if request.Method == http.MethodPost {
+			// write-lost: the order is acknowledged while it is only in this process's memory.
+			unstored <- strings.TrimPrefix(request.URL.Path, "/orders/")
+		}
+	})
+	http.HandleFunc("/orders", func(response http.ResponseWriter, request *http.Request) {
+		found, err := client.Get(request.Context(), "orders/", clientv3.WithPrefix())
+		if err != nil {
+			http.Error(response, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		for _, batch := range found.Kvs {
+			fmt.Fprintf(response, "%s\n", batch.Value)
 		}
 	})
 	port := 8000
@@ -37,33 +53,52 @@ func serveProbes() {
 	log.Fatal(http.ListenAndServe(fmt.Sprint("127.0.0.1:", port+instance), nil))
 }
 
+func store(client *clientv3.Client) {
+	for range time.Tick(time.Second) {
+		batch := ""
+		for len(unstored) > 0 {
+			batch += <-unstored + " "
+		}
+		// write-doubled: each attempt has a new key, so a retry adds the batch again.
+		for ; batch != ""; time.Sleep(100 * time.Millisecond) {
+			key := fmt.Sprint("orders/", time.Now().UnixNano())
+			if _, err := client.Put(context.Background(), key, batch); err == nil {
+				break
+			}
+		}
+	}
+}
+
+func contend(client *clientv3.Client) error {
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(6))
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+	election := concurrency.NewElection(session, "scheduler")
+	if err := election.Campaign(context.Background(), "candidate"); err != nil {
+		return err
+	}
+	// two-leaders: the leader ignores session.Done(), and steps down only when a read says so.
+	for ; ; time.Sleep(500 * time.Millisecond) {
+		if found, err := client.Get(context.Background(), election.Key()); err == nil {
+			if leads.Store(len(found.Kvs) > 0); !leads.Load() {
+				return concurrency.ErrElectionNotLeader
+			}
+		}
+	}
+}
+
 func main() {
-	go serveProbes()
 	endpoints := strings.Split(os.Getenv("ETCD_ENDPOINTS"), ",")
 	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints})
 	if err != nil {
 		log.Fatal(err)
 	}
-	// no-leader: the service never opens another session, so it cannot win once this session ends.
-	session, err := concurrency.NewSession(client, concurrency.WithTTL(6))
-	if err != nil {
-		log.Fatal(err)
-	}
-	election := concurrency.NewElection(session, "scheduler")
+	go serve(client)
+	go store(client)
+	// lease-not-released: SIGTERM ends the process at once, so the successor waits for the lease.
 	for ; ; time.Sleep(500 * time.Millisecond) {
-		if err := election.Campaign(context.Background(), "candidate"); err != nil {
-			log.Print(err)
-			continue
-		}
-		// two-leaders: the leader ignores session.Done(), and steps down only when a read says so.
-		for own := election.Key(); ; time.Sleep(500 * time.Millisecond) {
-			found, err := client.Get(context.Background(), own)
-			if err == nil {
-				leads.Store(len(found.Kvs) > 0)
-				if !leads.Load() {
-					break
-				}
-			}
-		}
+		log.Print(contend(client))
 	}
 }

@@ -2,7 +2,7 @@
 #
 #   docker compose up --build --exit-code-from lab
 #
-# For your own service, change `build` under `x-service`, and the two URLs.
+# For your own service, change `build` under `x-service`, and the URLs.
 
 x-service: &service
   build: .
@@ -27,6 +27,8 @@ services:
     # The lab numbers the containers by the hosts of these URLs. `$$` is compose's way to write `$`.
     command:
       - --instances=2
+      - --write=http://app$$LAB_INSTANCE:8000/orders/$$LAB_NUMBER
+      - --read=http://app$$LAB_INSTANCE:8000/orders
       - --leads=http://app$$LAB_INSTANCE:8000/leader
       - --ready=http://app$$LAB_INSTANCE:8000/ready
       - --scenario=${SCENARIO:-usual}
