@@ -33,10 +33,21 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
     }
 }
 
-/// The instance that `target` names.
+/// The instance that `target` names. If that instance takes writes, this returns just after its next
+/// acknowledgement, because a fault then meets a write that is not yet safe.
 pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
     let queue = stage.review(move |record| judge::lock_queue(record, limit)).await;
-    choose(&stage.record(), target, &queue, stage.now(), stage.is_scheduled)
+    let id = choose(&stage.record(), target, &queue, stage.now(), stage.is_scheduled)?;
+    let began = stage.now();
+    let is_awaited = || {
+        let ledger = &stage.record().ledger;
+        ledger.acknowledgers(stage.now()).contains(&id)
+            && ledger.acknowledgements(began).all(|(_, other)| other != id)
+    };
+    while is_awaited() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    Ok(id)
 }
 
 /// The instance that leads. The holder of a lock decides if the application does not say, or if
@@ -152,6 +163,8 @@ impl<'s> Strike<'s> {
     /// Sends SIGSTOP to the command's process group, and to the group of each descendant that is in
     /// `callers`. A daemon in any other group keeps running, like a database whose manager hangs.
     fn freeze(&mut self, launch: &Launch, callers: &BTreeSet<i32>) {
+        // The listing takes time, in which the instance must not finish its work.
+        procfs::signal_group(launch.group, Signal::STOP);
         let all = procfs::descendants(launch);
         let calling = all.iter().filter(|process| callers.contains(&process.pid));
         self.frozen_groups = calling.map(|process| process.group).chain([launch.group]).collect();

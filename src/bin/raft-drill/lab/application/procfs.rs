@@ -95,7 +95,9 @@ pub fn signal_group(group: i32, signal: Signal) {
 
 /// Kills all processes that descend from `launch`, to simulate the loss of a machine.
 pub fn kill_descendants(launch: &Launch) {
-    // List the descendants before killing any, because orphans lose the link to their parent.
+    // List the descendants before killing any, because orphans lose the link to their parent. The
+    // group must not finish its work meanwhile.
+    signal_group(launch.group, Signal::STOP);
     let found = descendants(launch);
     signal_group(launch.group, Signal::KILL);
     for pid in found.iter().filter_map(|process| Pid::from_raw(process.pid)) {
