@@ -1,10 +1,9 @@
-// A lab for one test, in which the test starts instances and injects faults.
+// A lab for one test, which runs the service's instances and injects faults.
 //
-// Copy this file beside your tests, and change leads. raft-drill must be on the PATH.
+// Copy this file beside your tests, and change options. raft-drill must be on the PATH.
 package failover
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/json"
 	"fmt"
@@ -12,21 +11,30 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"strings"
+	"path/filepath"
+	"regexp"
 	"testing"
 	"time"
 )
 
 const (
-	leads     = "http://127.0.0.1:800$LAB_INSTANCE/leader"
-	instances = 2
-	wait      = 5 * time.Minute
+	service = "http://127.0.0.1:800$LAB_INSTANCE"
+	wait    = 5 * time.Minute
 )
 
+var options = []string{
+	"--instances=2",
+	"--leads=" + service + "/leader",
+	"--write=" + service + "/orders/$LAB_NUMBER",
+	"--read=" + service + "/orders",
+}
+
+var readyLine = regexp.MustCompile(`The lab is ready at (\S+)\n`)
+
 type lab struct {
-	t         *testing.T
-	url       string
-	variables []string
+	t      *testing.T
+	folder string
+	url    string
 }
 
 type verdict struct {
@@ -37,80 +45,89 @@ type verdict struct {
 	}
 }
 
-// newLab starts a lab, which ends with the test.
 func newLab(t *testing.T) *lab {
-	command := exec.Command(
-		"raft-drill", "lab", "--ports=free", fmt.Sprint("--instances=", instances), "--leads="+leads)
-	output, err := command.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &lab{t: t}
-	l.run(command, os.Interrupt)
-	for lines := bufio.NewScanner(output); lines.Scan(); {
-		if url := strings.TrimPrefix(lines.Text(), "The lab is ready at "); url != lines.Text() {
-			l.url = url
-			go io.Copy(io.Discard, output)
-			return l
-		}
-		variable := strings.TrimPrefix(lines.Text(), "export ")
-		l.variables = append(l.variables, strings.ReplaceAll(variable, "'", ""))
-	}
-	t.Fatal("the lab did not start")
-	return nil
+	return &lab{t: t, folder: t.TempDir()}
 }
 
-// run starts the command, and ends it with the signal after the test.
-func (l *lab) run(command *exec.Cmd, signal os.Signal) {
-	command.Stderr = os.Stderr
-	if err := command.Start(); err != nil {
-		l.t.Fatal(err)
-	}
+// start has the lab start the instances, and waits until one of them leads and takes writes. The lab
+// and the instances end with the test.
+func (l *lab) start(command ...string) {
+	arguments := append([]string{"lab", "run", "--scenario=none", "--report=" + l.folder}, options...)
+	process := exec.Command("raft-drill", append(append(arguments, "--"), command...)...)
+	log, err := os.Create(filepath.Join(l.folder, "lab.log"))
+	l.check(err)
+	defer log.Close()
+	process.Stdout, process.Stderr = log, log
+	l.check(process.Start())
+	ended := make(chan struct{})
+	go func() {
+		_ = process.Wait()
+		close(ended)
+	}()
 	l.t.Cleanup(func() {
-		_ = command.Process.Signal(signal)
-		_ = command.Wait()
+		_ = process.Process.Signal(os.Interrupt)
+		<-ended
+		l.t.Log(l.output())
 	})
+	deadline := time.After(wait)
+	for awaited := l.awaited(); awaited != ""; awaited = l.awaited() {
+		select {
+		case <-ended:
+			l.t.Fatal("the lab has ended: see its output")
+		case <-deadline:
+			l.t.Fatal("the lab still waits for ", awaited)
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
 }
 
-// start starts the instances, and waits until all of them have called and one of them leads.
-func (l *lab) start(program string, arguments ...string) {
-	for number := 1; number <= instances; number++ {
-		command := exec.Command(program, arguments...)
-		command.Env = append(append(os.Environ(), l.variables...), fmt.Sprint("LAB_INSTANCE=", number))
-		l.run(command, os.Kill)
+func (l *lab) awaited() string {
+	ready := readyLine.FindStringSubmatch(l.output())
+	if ready == nil {
+		return "its cluster"
 	}
-	for deadline := time.Now().Add(wait); ; time.Sleep(100 * time.Millisecond) {
-		var state struct{ Awaited string }
-		l.call(http.MethodGet, "state", nil, &state)
-		if state.Awaited == "" {
-			return
-		}
-		if time.Now().After(deadline) {
-			l.t.Fatal("the lab still waits for ", state.Awaited)
-		}
+	l.url = ready[1]
+	var state struct{ Awaited string }
+	if err := l.call(http.MethodGet, "state", nil, &state); err != nil {
+		return err.Error()
+	}
+	return state.Awaited
+}
+
+func (l *lab) output() string {
+	text, _ := os.ReadFile(filepath.Join(l.folder, "lab.log"))
+	return string(text)
+}
+
+func (l *lab) check(err error) {
+	l.t.Helper()
+	if err != nil {
+		l.t.Fatal(err)
 	}
 }
 
 func (l *lab) fault(kind, target string) {
-	l.call(http.MethodPost, "faults", map[string]string{"kind": kind, "target": target}, new(any))
+	request := map[string]string{"kind": kind, "target": target}
+	l.check(l.call(http.MethodPost, "faults", request, new(any)))
 }
 
 // verdict waits until the faults have ended, and the application has had its time to recover.
 func (l *lab) verdict() (found verdict) {
-	l.call(http.MethodGet, "verdict", nil, &found)
+	l.check(l.call(http.MethodGet, "verdict", nil, &found))
 	return found
 }
 
-func (l *lab) call(method, path string, body, answer any) {
+func (l *lab) call(method, path string, body, answer any) error {
 	encoded, _ := json.Marshal(body)
 	request, _ := http.NewRequest(method, l.url+"api/"+path, bytes.NewReader(encoded))
 	response, err := (&http.Client{Timeout: wait}).Do(request)
 	if err != nil {
-		l.t.Fatal(err)
+		return err
 	}
 	defer response.Body.Close()
 	text, _ := io.ReadAll(response.Body)
 	if response.StatusCode != http.StatusOK || json.Unmarshal(text, answer) != nil {
-		l.t.Fatalf("%s: %s", path, text)
+		return fmt.Errorf("%s: %s", path, text)
 	}
+	return nil
 }

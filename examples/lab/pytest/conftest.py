@@ -1,41 +1,64 @@
-"""The fixture `lab`: a lab for one test, in which the test starts instances and injects faults.
+"""The fixture `lab`: a lab for one test, which runs the service's instances and injects faults.
 
-Copy this file beside your tests, and change LEADS. `raft-drill` must be on the PATH.
+Copy this file beside your tests, and change OPTIONS. `raft-drill` must be on the PATH.
 """
 
-import contextlib
 import json
-import os
-import shlex
+import re
 import subprocess
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-LEADS = "http://127.0.0.1:800$LAB_INSTANCE/leader"
-INSTANCES = 2
+SERVICE = "http://127.0.0.1:800$LAB_INSTANCE"
+OPTIONS = [
+    "--instances=2",
+    f"--leads={SERVICE}/leader",
+    f"--write={SERVICE}/orders/$LAB_NUMBER",
+    f"--read={SERVICE}/orders",
+]
 WAIT_S = 300
 
 
 class Lab:
-    def __init__(self, variables: dict[str, str], stack: contextlib.ExitStack) -> None:
-        self.variables = variables
-        self.stack = stack
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.log = folder / "lab.log"
+        self.process: subprocess.Popen[bytes] | None = None
+        self.url = ""
 
     def start(self, *command: str) -> None:
-        """Starts the instances, and waits until all of them have called and one of them leads."""
-        for number in range(1, INSTANCES + 1):
-            environment = os.environ | self.variables | {"LAB_INSTANCE": str(number)}
-            instance = self.stack.enter_context(subprocess.Popen(command, env=environment))
-            self.stack.callback(instance.kill)
+        """Has the lab start the instances, and waits until one of them leads and takes writes."""
+        lab = ["raft-drill", "lab", "run", "--scenario=none", f"--report={self.folder}", *OPTIONS]
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen([*lab, "--", *command], stdout=log, stderr=log)
         deadline = time.monotonic() + WAIT_S
-        while awaited := self.call("state")["awaited"]:
+        while awaited := self.awaited():
+            assert self.process.poll() is None, "the lab has ended: see its output"
             assert time.monotonic() < deadline, f"the lab still waits for {awaited}"
             time.sleep(0.1)
+
+    def awaited(self) -> Any:
+        if ready := re.search(r"The lab is ready at (\S+)\n", self.output()):
+            self.url = ready[1]
+        try:
+            return self.call("state")["awaited"] if self.url else "its cluster"
+        except OSError as error:
+            return str(error)
+
+    def output(self) -> str:
+        return self.log.read_text(errors="replace")
+
+    def stop(self) -> None:
+        if self.process:
+            self.process.terminate()
+            self.process.wait()
+            print(self.output())
 
     def fault(self, kind: str, target: str | None = None) -> None:
         self.call("faults", {"kind": kind, "target": target})
@@ -45,28 +68,17 @@ class Lab:
         return self.call("verdict")
 
     def call(self, path: str, body: dict[str, Any] | None = None) -> Any:
-        url = f"{self.variables['LAB_URL']}/api/{path}"
         data = None if body is None else json.dumps(body).encode()
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with direct.open(url, data, timeout=WAIT_S) as response:
+            with direct.open(f"{self.url}api/{path}", data, timeout=WAIT_S) as response:
                 return json.load(response)
         except urllib.error.HTTPError as refusal:
             raise RuntimeError(json.load(refusal)["error"]) from None
 
 
 @pytest.fixture
-def lab() -> Iterator[Lab]:
-    options = ["--ports=free", f"--instances={INSTANCES}", f"--leads={LEADS}"]
-    with contextlib.ExitStack() as stack:
-        command = ["raft-drill", "lab", *options]
-        process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-        stack.callback(process.communicate)
-        stack.callback(process.terminate)
-        assert process.stdout is not None
-        variables = {}
-        while (line := process.stdout.readline()).startswith("export "):
-            name, _, value = shlex.split(line)[1].partition("=")
-            variables[name] = value
-        assert line.startswith("The lab is ready"), "the lab did not start"
-        yield Lab(variables, stack)
+def lab(tmp_path: Path) -> Iterator[Lab]:
+    opened = Lab(tmp_path)
+    yield opened
+    opened.stop()
