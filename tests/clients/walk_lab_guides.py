@@ -12,7 +12,7 @@ import venv
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from pages import ROOT, block, record
+from pages import ROOT, block, blocks, record
 
 ELECTION = ROOT / "examples/lab/election"
 CARELESS = "services:\n" + "".join(
@@ -31,14 +31,16 @@ def type_in(command: str, folder: Path, code: int, **variables: str) -> str:
 
 
 def patroni(scratch: str) -> None:
-    [command] = block("docs/lab-patroni.md", "examples/lab/patroni/run")
-    output = type_in(f"{command} --report {scratch}", ROOT, 1)
-    record(command)
-    takeovers = re.findall(r"^ \d (\S+) .* ([\d.]+) s, by \d", output, re.MULTILINE)
-    assert [kind for kind, _ in takeovers] == ["kill-instance", "cut-off", "freeze-instance"], output
-    failures = re.findall(r"^FAILED (\S+): .* at fault \d, (\S+)", output, re.MULTILINE)
-    assert failures == [("two-leaders", "freeze-instance")], output
-    print(f"Patroni: two primaries at the freeze; takeovers in seconds: {takeovers}", flush=True)
+    commands = [command for [command] in blocks((ROOT / "docs/lab-patroni.md").read_text())]
+    expected = [{"two-leaders", "write-lost"}, {"two-leaders"}]
+    for command, findings in zip(commands, expected, strict=True):
+        output = type_in(f"{command} --report {scratch}", ROOT, 1)
+        record(command)
+        takeovers = re.findall(r"^ \d (\S+) .* ([\d.]+) s, by \d", output, re.MULTILINE)
+        kinds = [kind for kind, _ in takeovers]
+        assert kinds == ["kill-instance", "cut-off", "freeze-instance"], output
+        assert set(re.findall(r"^FAILED (\S+):", output, re.MULTILINE)) == findings, output
+        print(f"{command}: {sorted(findings)}; takeovers in seconds: {takeovers}", flush=True)
 
 
 def compose(scratch: str) -> None:
@@ -48,7 +50,7 @@ def compose(scratch: str) -> None:
     careless = {"COMPOSE_FILE": f"docker-compose.yml:{override}", "SCENARIO": "cut-off"}
     try:
         output = type_in(command, ELECTION, 0)
-        assert "Passed (faults:" in output and "cut-off instance" in output, output
+        assert "none lost (faults:" in output and "cut-off instance" in output, output
         output = type_in(command, ELECTION, 1, **careless)
         assert "FAILED two-leaders: instance 1 and instance 2" in output, output
     finally:
@@ -89,7 +91,7 @@ with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor() as pool:
         pool.submit(patroni, folder),
         pool.submit(compose, folder),
         pool.submit(careless_example, "pip install", "watch-abandoned"),
-        pool.submit(careless_example, "--instances 2", "two-leaders"),
+        pool.submit(careless_example, "--instances 2", "write-doubled"),
     ]
     for run in runs:
         run.result()
