@@ -1,4 +1,4 @@
-"""The lab blames no careful election of examples/lab/election, and finds both mistakes of each twin.
+"""The lab blames no careful service of examples/lab/election, and finds each twin's mistakes.
 
     walk_elections.py ETCD GO_FOLDER [SEEDS [AT_ONCE]]
 
@@ -8,6 +8,7 @@ on the PATH. The runs mostly wait, so several go at once.
 
 import itertools
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples/lab/election"
-FINDINGS = ("FAILED two-leaders: instance", "FAILED no-leader: the application")
+FINDINGS = {"two-leaders", "write-lost", "write-doubled", "lease-not-released"}
 INCONCLUSIVE = 75
 
 
@@ -46,12 +47,14 @@ def is_right(run: Run, may_repeat: bool = True) -> bool:
     with tempfile.TemporaryDirectory() as report:
         lab = ["raft-drill", "lab", "run", "--strict", f"--report={report}", f"--seed={run.seed}"]
         probes = [f"--leads={url}/leader", f"--ready={url}/ready"]
+        probes += [f"--write={url}/orders/$LAB_NUMBER", f"--read={url}/orders"]
         command = [*lab, *probes, *run.options, "--", *program, f"{prefix}0"]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
     if name == "careless":
-        passes = done.returncode == 1 and all(finding in done.stdout for finding in FINDINGS)
+        found = set(re.findall(r"^FAILED (\S+):", done.stdout, re.MULTILINE))
+        passes = done.returncode == 1 and found >= FINDINGS
     else:
-        passes = done.returncode == 0 and "takeovers: 0" not in done.stdout
+        passes = done.returncode == 0 and "Passed: 4 failovers" in done.stdout
     options = " ".join(option.replace(f"={etcd}", "") for option in run.options)
     title = f"{run.example} {options}, seed {run.seed}"
     # A busy host makes a run inconclusive. A false alarm has no such excuse.

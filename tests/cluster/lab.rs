@@ -26,7 +26,7 @@ async fn post(endpoint: &str, path: &str, body: &str) -> Result<String, String> 
     if answer.status == 200 { Ok(answer.body) } else { Err(answer.body) }
 }
 
-async fn served(endpoint: &str, path: &str, body: &str) -> String {
+pub async fn served(endpoint: &str, path: &str, body: &str) -> String {
     eventually(path, async || post(endpoint, path, body).await).await
 }
 

@@ -6,10 +6,11 @@ use std::process::Command;
 use harness::lab::{self, Lab};
 use harness::launch::Process;
 use harness::{Client, eventually, http};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::lab::{LENIENT, judged, run};
+use crate::lab::{LENIENT, judged, run, served};
 
 const WORK: &str = "while :; do put; sleep 0.2; done";
 
@@ -55,6 +56,106 @@ fn lab_probes_detect_two_application_leaders_and_report_the_downtime() {
     let options = [&["--instances=2", LENIENT][..], &probes].concat();
     let printed = judged(&options, WORK, 1, "FAILED two-leaders: instance 1 and instance 2");
     assert!(printed.contains("  down  takeover"), "{printed}");
+}
+
+/// Instances that elect a leader by a lock on a file. The leader's number is in the file `leader`.
+const ELECTION: &str = "(flock 9; echo $$ > pid; echo $LAB_INSTANCE > next; mv next leader; \
+                        sleep 600) 9> lock & while :; do put; sleep 0.2; done";
+const READ: &str = "--read=cat orders*";
+
+/// `--write` for `ELECTION`: the leader appends the number to `file` while its process lives.
+fn write_to(file: &str) -> String {
+    format!(
+        "--write=test $(cat leader) = $LAB_INSTANCE && ! flock --nonblock lock true && \
+         echo $LAB_NUMBER >> {file}"
+    )
+}
+
+fn verdict_file(dir: &TempDir) -> Value {
+    let text = std::fs::read_to_string(dir.path().join("lab-report/verdict.json"));
+    serde_json::from_str(&text.expect("a verdict")).expect("JSON")
+}
+
+#[test]
+fn lab_finds_the_writes_that_a_successor_lacks() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let (write, read) = (write_to("orders$LAB_INSTANCE"), "--read=cat orders$LAB_INSTANCE");
+    let options = ["--instances=2", "--scenario=kill-instance", LENIENT, &write, read];
+    let output = run(&dir, &options, ELECTION);
+    let verdict = verdict_file(&dir);
+    assert_eq!(output.status.code(), Some(1), "{verdict}");
+    assert_eq!(verdict["findings"][0]["rule"], "write-lost", "{verdict}");
+    assert!(verdict["writes"]["lost"].as_u64() > Some(0), "{verdict}");
+}
+
+#[test]
+fn stopped_leader_gets_sigterm_and_its_failover_is_tested() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let write = write_to("orders");
+    let options = ["--instances=2", "--scenario=stop-instance", LENIENT, &write, READ];
+    run(&dir, &options, &format!("trap 'echo >> signals; exit' TERM; {ELECTION}"));
+    let verdict = verdict_file(&dir);
+    assert_eq!(
+        (&verdict["failovers"], &verdict["writes"]["lost"]),
+        (&1.into(), &0.into()),
+        "{verdict}"
+    );
+    let signals = std::fs::read_to_string(dir.path().join("signals")).expect("a file");
+    assert_eq!(signals.len(), 3, "one SIGTERM for the fault, and one for each instance at the end");
+}
+
+#[test]
+fn read_that_prints_no_numbers_ends_the_run_before_the_first_fault() {
+    let options = ["--write=true", "--read=echo '<b>'"];
+    judged(&options, WORK, 75, "before the first fault, for the application, --read printed");
+}
+
+#[tokio::test]
+async fn leader_that_the_user_kills_is_a_tested_failover_and_starts_again() {
+    let drill = env!("CARGO_BIN_EXE_raft-drill");
+    let script = format!("put() {{ '{drill}' put k $$; }}; echo >> starts; {ELECTION}");
+    let options = ["--instances=2", "--patience-s=1", &write_to("orders"), READ];
+    let lab =
+        Lab::run(&[&options[..], &["--scenario=none", "--", "sh", "-c", &script]].concat()).await;
+    eventually("the start", async || match &lab.state().await["awaited"] {
+        Value::Null => Ok(()),
+        awaited => Err(awaited.to_string()),
+    })
+    .await;
+    let pid = std::fs::read_to_string(lab.dir.path().join("pid")).expect("a file");
+    let pid = Pid::from_raw(pid.trim().parse().expect("a number")).expect("a process");
+    kill_process(pid, Signal::KILL).expect("the leader runs");
+    eventually("the restart", async || {
+        (lines(&lab, "starts") == 3).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    let verdict = eventually("the verdict", async || {
+        http::request(&lab.addr, "GET", "/api/verdict").await.map_err(|why| why.to_string())
+    });
+    let verdict: Value = serde_json::from_str(&verdict.await.body).expect("JSON");
+    assert_eq!(verdict["faults"][0]["kind"], "outside", "{verdict}");
+    assert_eq!(
+        (&verdict["failovers"], &verdict["writes"]["lost"]),
+        (&1.into(), &0.into()),
+        "{verdict}"
+    );
+}
+
+#[tokio::test]
+async fn delete_key_fault_deletes_the_key_of_the_instances_lock() {
+    let lab = Lab::start(&[]).await;
+    let client = Client::new(1, &lab.endpoints[0], &lab.endpoints[0]);
+    // The key is `leader`.
+    let claim = r#"{"compare":[{"key":"bGVhZGVy","target":"VERSION","version":0}],
+        "success":[{"request_put":{"key":"bGVhZGVy","value":"eA==","lease":7}}]}"#;
+    served(&lab.endpoints[0], "lease/grant", r#"{"ID":7,"TTL":600}"#).await;
+    served(&lab.endpoints[0], "kv/txn", claim).await;
+    assert_eq!(client.sure_value("leader").await, Some(b"x".to_vec()));
+    eventually("the deletion", async || {
+        lab.order("fault delete-key 1 --duration-ms=100")?;
+        client.sure_value("leader").await.map_or(Ok(()), |_| Err("the key exists".to_owned()))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -2,14 +2,16 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::launch::Process;
-use super::{eventually, http};
+use super::{TIMEOUT, eventually, http};
 
-/// A lab, which is killed on drop.
+/// A lab, which ends on drop.
 pub struct Lab {
     /// The process of `raft-drill lab`.
     pub process: Process,
@@ -28,22 +30,45 @@ pub fn command(dir: &Path) -> Command {
     command
 }
 
+impl Drop for Lab {
+    /// Only a lab that gets SIGTERM ends the instances that it has started.
+    fn drop(&mut self) {
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline && matches!(self.process.try_wait(), Ok(None)) {
+            self.process.signal(Signal::TERM).ok();
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
 impl Lab {
     /// Starts a lab with further `arguments`, and waits until it is ready.
     pub async fn start(arguments: &[&str]) -> Self {
+        Self::launch(&[&["--ports=free"], arguments].concat()).await
+    }
+
+    /// Starts `lab run` with `arguments`, and waits until it is ready.
+    pub async fn run(arguments: &[&str]) -> Self {
+        Self::launch(&[&["run"], arguments].concat()).await
+    }
+
+    async fn launch(arguments: &[&str]) -> Self {
         let dir = TempDir::new().expect("a temporary directory");
         let log = dir.path().join("log");
-        let mut command = command(dir.path());
-        let process = Process::spawn_logged(command.arg("--ports=free").args(arguments), &log);
+        let process = Process::spawn_logged(command(dir.path()).args(arguments), &log);
         let process = process.expect("raft-drill is built");
-        let (addr, endpoints) = eventually("the lab", async || {
+        let addr = eventually("the lab", async || {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
-            let after = |mark: &str| Some(text.split_once(mark)?.1.split_once('\n')?.0.to_owned());
-            after("http://").zip(after("ETCDCTL_ENDPOINTS=")).ok_or(text.clone())
+            let rest = text.split_once("The lab is ready at http://").map(|(_, rest)| rest);
+            rest.and_then(|rest| Some(rest.split_once("/\n")?.0.to_owned())).ok_or(text.clone())
         })
         .await;
-        let endpoints = endpoints.split(',').map(str::to_owned).collect();
-        Self { process, addr: addr.trim_end_matches('/').to_owned(), endpoints, dir }
+        let mut lab = Self { process, addr, endpoints: Vec::new(), dir };
+        let state = lab.state().await;
+        let members = state["members"].as_array().expect("a list").iter();
+        lab.endpoints =
+            members.filter_map(|member| Some(member["endpoint"].as_str()?.into())).collect();
+        lab
     }
 
     /// What the lab has printed.

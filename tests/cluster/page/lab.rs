@@ -61,3 +61,18 @@ async fn lab_page_shows_a_failed_application_instance_as_down_and_failed() {
     browser.shows(".charges", "FAILED not-ready").await;
     browser.shows(".instances .state", "failed").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn lab_pages_header_is_red_while_two_instances_lead() {
+    let leads = "--leads=test $LAB_INSTANCE = 1 || test -e split";
+    let options = ["--instances=2", "--scenario=none", leads, "--write=true", "--", "sleep", "600"];
+    let (browser, lab) = tokio::join!(Browser::start(), Lab::run(&options));
+    browser.open(&lab.addr, "").await;
+    browser.shows(".lanes > svg", "acknowledged writes").await;
+    browser.shows("#verdict", "leads in term").await;
+    std::fs::write(lab.dir.path().join("split"), "").expect("a file");
+    browser.shows(".top.bad", "instance 1 and instance 2 lead").await;
+    std::fs::remove_file(lab.dir.path().join("split")).expect("the file");
+    browser.shows("#verdict", "leads in term").await;
+}
