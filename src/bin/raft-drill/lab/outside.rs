@@ -151,19 +151,28 @@ mod tests {
             (
                 "the lab killed it",
                 Silence,
-                |r| (kill(r), add_fault(r, Kind::KillInstance, 40_000)).1,
+                |r| {
+                    kill(r);
+                    add_fault(r, Kind::KillInstance, 40_000);
+                },
                 None,
             ),
             (
                 "it exits in an outage",
                 Silence,
-                |r| (kill(r), add_fault(r, Kind::Outage, 40_000)).1,
+                |r| {
+                    kill(r);
+                    add_fault(r, Kind::Outage, 40_000);
+                },
                 None,
             ),
             (
                 "it is killed in a delay",
                 Silence,
-                |r| (kill(r), add_fault(r, Kind::ClientDelay, 40_000)).1,
+                |r| {
+                    kill(r);
+                    add_fault(r, Kind::ClientDelay, 40_000);
+                },
                 Some(31),
             ),
             ("it steps down after a reset", No, |r| add_fault(r, Kind::Reset, 25_000), None),
@@ -173,8 +182,24 @@ mod tests {
                 |r| add_fault(r, Kind::Reset, 10_100),
                 Some(34),
             ),
-            ("it is the only instance", Silence, |r| (kill(r), r.instances.truncate(1)).1, None),
-            ("the run is over", Silence, |r| (kill(r), r.end = 30_000).1, None),
+            (
+                "it is the only instance",
+                Silence,
+                |r| {
+                    kill(r);
+                    r.instances.truncate(1);
+                },
+                None,
+            ),
+            (
+                "the run is over",
+                Silence,
+                |r| {
+                    kill(r);
+                    r.end = 30_000;
+                },
+                None,
+            ),
         ];
         for (name, answer, edit, expected) in rows {
             let mut record = record(answer);

@@ -39,12 +39,8 @@ pub struct Tally {
     /// Key patterns that were written regularly, and locks that changed hands regularly.
     pub regular_work: usize,
     pub locks: usize,
-    pub asks_ready: bool,
-    pub asks_leads: bool,
     /// Whether `--read` has checked acknowledged writes.
     pub has_audit: bool,
-    pub needs_failover: bool,
-    pub instances: usize,
     /// The number of faults after which an application instance took over as leader.
     pub takeovers: usize,
 }
@@ -93,7 +89,8 @@ impl Usage {
 
 impl Tally {
     /// The reason why the run did not exercise `rule`, or `None` if it did.
-    pub fn lack(&self, rule: Rule) -> Option<&'static str> {
+    pub fn lack(&self, rule: Rule, record: &Record) -> Option<&'static str> {
+        let course = &record.course;
         let (cases, lack) = match rule {
             Rule::Stalled | Rule::NeverRecovered => {
                 (self.calls, "no client read or wrote during the faults")
@@ -126,13 +123,15 @@ impl Tally {
             }
             Rule::SlowTakeover | Rule::LongDowntime => return None,
             Rule::LeaseNotReleased | Rule::NeedlessFailover => {
-                (self.needs_failover.into(), "no leader among several instances was known")
+                (record.needs_failover().into(), "no leader among several instances was known")
             }
-            Rule::NotReady => (self.asks_ready.into(), "no --ready was given"),
-            Rule::TwoLeaders if !self.asks_leads => (0, "no --leads was given"),
-            Rule::TwoLeaders if self.instances < 2 => (0, "there was only one instance"),
+            Rule::NotReady => {
+                ((course.asks_ready || course.asks_write).into(), "no --ready was given")
+            }
+            Rule::TwoLeaders if !course.asks_leads => (0, "no --leads was given"),
+            Rule::TwoLeaders if record.instances.len() < 2 => (0, "there was only one instance"),
             Rule::TwoLeaders => (self.takeovers, "no instance took over"),
-            Rule::NoLeader if self.asks_leads || self.needs_failover => return None,
+            Rule::NoLeader if course.asks_leads || record.needs_failover() => return None,
             Rule::WorkStopped => {
                 (self.regular_work, "no key was written regularly before the faults")
             }

@@ -108,24 +108,23 @@ const loadControls = ({ load, is_scheduled: isScheduled }) => [
   }, load.running ? "Stop the load" : "Start a load"),
 ];
 
-/**
- * The state in the page's header. Two leaders of the application outrank the cluster's state.
- * @param {State | null} state
- */
-function headline(state) {
-  const rivals = state?.instances.filter(({ periods }) => periods.some((period) =>
-    period.state === "two-leaders" && period.to_ms + PROBE_LAG_MS > state.now_ms)) ?? [];
+/** The state in the page's header. Two leaders of the application outrank the cluster's state. */
+function headline() {
+  if (outage || !state) return { text: "no leader" };
+  const { now_ms: now, instances, leader, elections } = state;
+  const rivals = instances.filter(({ periods }) => periods.some((period) =>
+    period.state === "two-leaders" && period.to_ms + PROBE_LAG_MS > now));
   if (rivals.length > 1) {
     return { text: `${rivals.map(({ name }) => name).join(" and ")} lead`, isSplit: true };
   }
-  if (!state?.leader) return { text: "no leader" };
-  return { text: `${state.leader} leads in term ${state.elections.at(-1)?.term}`, isGood: true };
+  if (!leader) return { text: "no leader" };
+  return { text: `${leader} leads in term ${elections.at(-1)?.term}`, isGood: true };
 }
 
 const root = /** @type {HTMLElement} */ (document.getElementById("app"));
 
 mount(() => {
-  const { text, isGood, isSplit } = headline(outage ? null : state);
+  const { text, isGood, isSplit } = headline();
   patch(root, [
     h("header.top", { class: isSplit && "bad" },
       h("h1.brand", {},

@@ -93,7 +93,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let lack = |rule: Rule| match rule {
         Rule::SlowTakeover if standard.takeover_max.is_none() => Some(NO_LIMIT),
         Rule::LongDowntime if standard.downtime_max.is_none() => Some(NO_LIMIT),
-        _ => tally.lack(rule),
+        _ => tally.lack(rule, record),
     };
     let untested = silent.filter_map(|rule| Some((*rule, lack(*rule)?))).collect();
     let lacks = failovers.iter().filter_map(|failover| proof::lack(record, failover));

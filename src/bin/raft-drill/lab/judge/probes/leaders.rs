@@ -56,8 +56,6 @@ impl Inquiry<'_, '_> {
         }
         tally.takeovers =
             takeovers.iter().filter(|takeover| matches!(takeover, Some(Takeover::By(..)))).count();
-        tally.asks_leads = self.case.record.course.asks_leads;
-        tally.instances = self.conducts.len();
         is_leader_unknown
     }
 

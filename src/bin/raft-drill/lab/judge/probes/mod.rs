@@ -111,7 +111,6 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         judgement.findings.extend(durability::findings(record, judgement.writes));
         judgement.findings.extend(self.long_pauses().chain(self.handover_warnings()));
         judgement.failovers = self.failovers();
-        judgement.tally.needs_failover = record.needs_failover();
         let is_unsettled = |gaps: Vec<Gap>| {
             gaps.iter().any(|gap| self.is_open(gap) && gap.time.start + BLIP < gap.time.end)
         };

@@ -41,7 +41,6 @@ impl Inquiry<'_, '_> {
                 |window| record.course.asks_ready.then(|| self.downtime(&down.within(&window)));
             self.case.windows().map(|(_, window)| of(window)).collect()
         };
-        judgement.tally.asks_ready = record.course.asks_ready || record.course.asks_write;
 
         let mut downtimes = self.downtimes();
         downtimes.retain(Gap::is_too_long);

@@ -18,8 +18,9 @@ use std::ops::Range;
 pub fn acknowledge(record: &mut Record, seconds: [Range<Ms>; 2]) {
     record.course.asks_write = true;
     record.ledger = Ledger::default();
+    let [first, second] = seconds;
     for at in (0..END).step_by(100) {
-        for (index, seconds) in seconds.iter().enumerate() {
+        for (index, seconds) in [&first, &second].into_iter().enumerate() {
             let index = record.ledger.send(InstanceId::from_index(index), at);
             let is_stored = seconds.contains(&(at / 1000));
             record.ledger.entries[index].reply =
@@ -95,7 +96,8 @@ fn number_is_doubled_if_the_read_shows_it_twice() {
 
 #[test]
 fn lost_write_names_its_count_its_numbers_its_instance_and_its_fault() {
-    let finding = |audits: &[(Ms, fn(&mut Counts))]| {
+    type Audit = (Ms, fn(&mut Counts));
+    let finding = |audits: &[Audit]| {
         let mut record = orders(Kind::KillInstance);
         record.faults.insert(0, Fault::sample(Kind::Reset, None, 8000, 9000));
         record.faults.push(Fault::sample(Kind::Reset, None, 70_000, 70_100));

@@ -15,7 +15,9 @@ use crate::lab::traffic::{Call, Ending, Method};
 use crate::lab::verdict::Outcome::{Failed, Inconclusive, Passed};
 use crate::lab::verdict::{Standard, decide};
 
-const SECOND: fn() -> InstanceId = || InstanceId::from_index(1);
+fn second() -> InstanceId {
+    InstanceId::from_index(1)
+}
 
 fn silence(record: &mut Record) {
     leads(record, 0, &[(0, Yes), (11, Silence), (23, No)]);
@@ -36,9 +38,10 @@ fn check_lacks(base: impl Fn() -> Record, rows: &[Row]) {
     }
 }
 
+const TESTED: &[Option<Lack>] = &[None];
+
 #[test]
-fn failover_is_tested_only_with_a_ready_standby_a_successor_and_a_stopped_leader() {
-    const TESTED: &[Option<Lack>] = &[None];
+fn failover_is_tested_only_if_the_old_leader_is_known_to_have_stopped() {
     const UNKNOWN: &[Option<Lack>] = &[Some(Lack::Abdication)];
     let rows: &[Row] = &[
         ("the old leader says no", |_| {}, TESTED),
@@ -54,8 +57,22 @@ fn failover_is_tested_only_with_a_ready_standby_a_successor_and_a_stopped_leader
             TESTED,
         ),
         ("its no arrives late", |r| r.instances[0].leads.periods[1].first.end = 23_000, UNKNOWN),
-        ("it is dead", |r| (silence(r), hit(r, Kind::KillInstance)).1, TESTED),
-        ("it is wholly frozen", |r| (silence(r), hit(r, Kind::FreezeInstance)).1, TESTED),
+        (
+            "it is dead",
+            |r| {
+                silence(r);
+                hit(r, Kind::KillInstance);
+            },
+            TESTED,
+        ),
+        (
+            "it is wholly frozen",
+            |r| {
+                silence(r);
+                hit(r, Kind::FreezeInstance);
+            },
+            TESTED,
+        ),
         (
             "its database is not frozen",
             |r| {
@@ -74,9 +91,19 @@ fn failover_is_tested_only_with_a_ready_standby_a_successor_and_a_stopped_leader
             },
             TESTED,
         ),
+    ];
+    check_lacks(|| failover(Kind::CutOff), rows);
+}
+
+#[test]
+fn failover_is_tested_only_with_a_fault_of_the_leader_a_ready_standby_and_a_successor() {
+    let rows: &[Row] = &[
         (
-            "it leads on alone",
-            |r| (leads(r, 0, &[(0, Yes)]), leads(r, 1, &[(0, No)])).1,
+            "the old leader leads on alone",
+            |r| {
+                leads(r, 0, &[(0, Yes)]);
+                leads(r, 1, &[(0, No)]);
+            },
             &[Some(Lack::Successor)],
         ),
         (
@@ -94,7 +121,7 @@ fn failover_is_tested_only_with_a_ready_standby_a_successor_and_a_stopped_leader
             |r| ready(r, [&[(0, Yes), (15, No)], &[(0, No), (16, Yes)]]),
             TESTED,
         ),
-        ("the fault hits the standby", |r| r.faults[0].instance = Some(SECOND()), &[]),
+        ("the fault hits the standby", |r| r.faults[0].instance = Some(second()), &[]),
         ("the fault hits a member", |r| hit(r, Kind::Kill), &[]),
     ];
     check_lacks(|| failover(Kind::CutOff), rows);
@@ -112,10 +139,24 @@ fn acknowledgements_alone_can_prove_a_failover() {
     let rows: &[Row] = &[
         ("the old leader is dead", |_| {}, &[None]),
         ("it is cut off", cut_off, &[Some(Lack::Abdication)]),
-        ("it is cut off and audited", |r| (cut_off(r), audit(r, END, |_| {})).1, &[None]),
+        (
+            "it is cut off and audited",
+            |r| {
+                cut_off(r);
+                audit(r, END, |_| {});
+            },
+            &[None],
+        ),
         ("nobody takes over", |r| acknowledge(r, [0..10, 0..0]), &[Some(Lack::Successor)]),
         ("both take writes", share, &[None]),
-        ("both take writes, and one is cut off", |r| (share(r), cut_off(r)).1, &[]),
+        (
+            "both take writes, and one is cut off",
+            |r| {
+                share(r);
+                cut_off(r);
+            },
+            &[],
+        ),
         (
             "both take writes, and the other holds the lock",
             |r| {
@@ -127,7 +168,7 @@ fn acknowledgements_alone_can_prove_a_failover() {
     ];
     check_lacks(|| orders(Kind::KillInstance), rows);
     let takeovers = judge(&orders(Kind::KillInstance), LIMIT).takeovers;
-    assert_eq!(takeovers, [Some(Takeover::By(SECOND(), 6000))]);
+    assert_eq!(takeovers, [Some(Takeover::By(second(), 6000))]);
 }
 
 /// Makes the lease of `failover` that of a lock, which the instance with this `index` holds.
@@ -143,8 +184,8 @@ fn lock(record: &mut Record, index: usize) {
 fn one_tested_failover_earns_a_pass_but_a_strict_run_needs_each() {
     let verdicts = |is_silent| {
         let mut record = failover(Kind::CutOff);
-        let second = Fault::sample(Kind::CutOff, None, 50_000, 63_000);
-        record.faults.push(Fault { id: 1, instance: Some(SECOND()), ..second });
+        let later = Fault::sample(Kind::CutOff, None, 50_000, 63_000);
+        record.faults.push(Fault { id: 1, instance: Some(second()), ..later });
         leads(&mut record, 0, &[(0, Yes), (15, No), (58, Yes)]);
         let answer = if is_silent { Silence } else { No };
         leads(&mut record, 1, &[(0, No), (16, Yes), (55, answer), (63, No)]);
@@ -210,7 +251,7 @@ fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
                 let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
                 r.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
                 process(r, "other", "app", 0..END);
-                r.processes[1].instance = Some(SECOND());
+                r.processes[1].instance = Some(second());
             }),
         ],
     );
