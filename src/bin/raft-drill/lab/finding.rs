@@ -157,9 +157,9 @@ impl Rule {
             }
             Self::TwoLeaders => {
                 "Lead only until a deadline: the time of the last keep-alive that succeeded, plus \
-                 the time to live (Go: until `session.Done()`). After a campaign, check that your \
-                 key still exists, and that no older key does. A daemon that outlives a frozen \
-                 instance needs a watchdog."
+                 the time to live (Go: until `session.Done()`). After a campaign, and for as long \
+                 as you lead, check that your key still exists and that no older key does. A \
+                 daemon that outlives a frozen instance needs a watchdog."
             }
             Self::NoLeader => {
                 "After any error, and when the lease has ended, revoke the lease and campaign \

@@ -113,6 +113,8 @@ pub struct Strike<'s> {
     /// The instance's leases that expire if the fault lasts for its planned time.
     leases: BTreeSet<i64>,
     awaits_successor: bool,
+    /// Whether other instances acknowledged writes too, so that theirs show no takeover.
+    is_shared: bool,
     frozen_groups: BTreeSet<i32>,
     /// The names of the instance's programs that keep running while it is frozen.
     survivors: BTreeSet<String>,
@@ -131,6 +133,7 @@ impl<'s> Strike<'s> {
         let instance = &record.instances[id.index()];
         let awaits_successor = fault.kind == Kind::Outside
             || record.needs_failover() && record.leaders(fault.from).contains(&id);
+        let is_shared = !record.course.asks_leads && record.leaders(fault.from).len() > 1;
         let callers = record.processes.iter().filter(|process| process.ended.is_none());
         let callers: BTreeSet<i32> = callers.filter_map(|process| process.pid).collect();
         let launch = instance.launch.clone();
@@ -143,6 +146,7 @@ impl<'s> Strike<'s> {
             began,
             leases,
             awaits_successor,
+            is_shared,
             frozen_groups,
             survivors,
         };
@@ -203,7 +207,7 @@ impl<'s> Strike<'s> {
         }
         let is_dead_and_replaced = {
             let record = stage.record();
-            self.is_dead(&record) && self.has_successor(&record, stage.now())
+            self.has_vacated(&record) && self.has_successor(&record, stage.now())
         };
         let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
         sleep(Duration::from_millis(remaining)).await;
@@ -218,8 +222,9 @@ impl<'s> Strike<'s> {
                 || sent.any(|entry| entry.instance != self.id && entry.acknowledged().is_some()))
     }
 
-    fn is_dead(&self, record: &Record) -> bool {
-        !record.instances[self.id.index()].is_running()
+    /// Whether the instance is dead, and any other leader must therefore be its successor.
+    fn has_vacated(&self, record: &Record) -> bool {
+        !self.is_shared && !record.instances[self.id.index()].is_running()
     }
 
     /// Whether another instance has become the leader, and the faulty instance is dead or has lost
@@ -229,7 +234,9 @@ impl<'s> Strike<'s> {
         let has_ended = |lease| !record.ttls_s.contains_key(lease);
         self.awaits_successor
             && self.has_successor(record, now)
-            && (self.is_dead(record) || self.leases.is_empty() || self.leases.iter().any(has_ended))
+            && (self.has_vacated(record)
+                || self.leases.is_empty()
+                || self.leases.iter().any(has_ended))
     }
 
     pub fn note(&self) -> String {

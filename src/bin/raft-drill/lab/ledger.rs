@@ -9,6 +9,8 @@ pub const WRITE_VARIABLE: &str = "LAB_NUMBER";
 pub const WRITE_WITHIN: Ms = 10_000;
 /// An instance counts as acknowledging for this long after an acknowledgement.
 pub const RECENT: Ms = 2000;
+/// A store that only lags may show writes out of order if they were acknowledged within this time.
+const REORDERING: Ms = 1000;
 
 pub type Number = u64;
 /// How often each number occurs in the output of `--read`.
@@ -22,6 +24,21 @@ pub struct Entry {
     pub sent: Ms,
     pub reply: Reply,
     pub fate: Fate,
+    /// A leader that lacked this number although it had later ones, and has not shown it since.
+    pub hole: Option<Hole>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hole {
+    /// The index of the first audit that missed the number.
+    pub audit: usize,
+    pub reader: InstanceId,
+}
+
+/// The output of `--read` at one instance.
+pub struct Reading {
+    pub reader: InstanceId,
+    pub counts: Counts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +97,7 @@ impl Ledger {
     pub fn send(&mut self, instance: InstanceId, sent: Ms) -> usize {
         self.highest += 1;
         let (number, reply, fate) = (self.highest, Reply::Pending, Fate::Unchecked);
-        self.entries.push(Entry { number, instance, sent, reply, fate });
+        self.entries.push(Entry { number, instance, sent, reply, fate, hole: None });
         self.entries.len() - 1
     }
 
@@ -114,26 +131,39 @@ impl Ledger {
             .count()
     }
 
-    /// Records an audit. The latest successful audit decides each number's fate, so a number that
-    /// returns is not lost.
-    pub fn add_audit(&mut self, began: Ms, result: Result<Counts, String>) {
-        let (index, is_first) = (self.audits.len(), self.audits.iter().all(Audit::has_failed));
-        self.audits.push(Audit { began, failure: result.as_ref().err().cloned() });
-        let Ok(counts) = result else { return };
-        let highest = counts.keys().next_back().copied().unwrap_or_default();
-        if is_first && highest > self.highest {
-            self.highest = highest;
+    /// Continues above the numbers of an earlier run, if `counts` has any. No write may have been
+    /// sent since the read began, or its number could not be told from those.
+    pub fn skip_earlier_run(&mut self, counts: &Counts) {
+        if let Some(highest) = counts.keys().next_back().filter(|number| **number > self.highest) {
+            self.highest = *highest;
             self.entries.iter_mut().for_each(|entry| entry.fate = Fate::Ambiguous);
         }
+    }
+
+    /// Records an audit. The latest successful audit decides each number's fate, so a number that
+    /// returns is not lost. But only the same reader closes a hole, because another leader may
+    /// merely have other data.
+    pub fn add_audit(&mut self, began: Ms, result: Result<Reading, String>) {
+        let index = self.audits.len();
+        self.audits.push(Audit { began, failure: result.as_ref().err().cloned() });
+        let Ok(Reading { reader, counts }) = result else { return };
+        let shown = self.entries.iter().filter(|entry| counts.contains_key(&entry.number));
+        let newest = shown.filter_map(Entry::acknowledged).max().unwrap_or_default();
         for entry in &mut self.entries {
+            let since = entry.hole.map_or(index, |hole| hole.audit);
             entry.fate = match (counts.get(&entry.number), entry.fate) {
                 (_, Fate::Ambiguous) | (Some(2..), Fate::Doubled(_)) | (None, Fate::Lost(_)) => {
                     entry.fate
                 }
                 (Some(2..), _) => Fate::Doubled(index),
                 (Some(_), _) => Fate::Stored,
-                (None, _) if entry.is_due(began) => Fate::Lost(index),
+                (None, _) if entry.is_due(began) => Fate::Lost(since),
                 (None, _) => Fate::Unchecked,
+            };
+            let is_overtaken = entry.acknowledged().is_some_and(|at| at + REORDERING < newest);
+            entry.hole = match entry.fate {
+                Fate::Lost(audit) => entry.hole.or(is_overtaken.then_some(Hole { audit, reader })),
+                _ => entry.hole.filter(|hole| hole.reader != reader),
             };
         }
     }
@@ -166,6 +196,34 @@ mod tests {
         numbers.iter().map(|number| (*number, count(number))).collect()
     }
 
+    fn reading(reader: usize, numbers: &[Number]) -> Reading {
+        Reading { reader: InstanceId::from_index(reader), counts: counts(numbers) }
+    }
+
+    #[test]
+    fn only_the_leader_that_lacked_a_number_closes_its_hole() {
+        let (all, holed, lagging) = (&[1, 2, 4][..], &[1, 4][..], &[1][..]);
+        for (name, reads, fate, has_hole) in [
+            ("it catches up", &[(0, holed), (0, all)][..], Stored, false),
+            ("another leader has the number", &[(0, holed), (1, all)], Stored, true),
+            ("it lacked the later numbers too", &[(0, lagging), (1, all)], Stored, false),
+            (
+                "it leads again, without the number",
+                &[(0, holed), (1, all), (0, holed)],
+                Lost(0),
+                true,
+            ),
+            ("it leads again, with the number", &[(0, holed), (1, all), (0, all)], Stored, false),
+        ] {
+            let mut ledger = ledger();
+            for (reader, numbers) in reads {
+                ledger.add_audit(9000, Ok(reading(*reader, numbers)));
+            }
+            let entry = ledger.entries[1];
+            assert_eq!((entry.fate, entry.hole.is_some()), (fate, has_hole), "{name}");
+        }
+    }
+
     #[test]
     fn latest_audit_decides_the_fate_of_each_number() {
         for (name, reads, expected) in [
@@ -180,12 +238,11 @@ mod tests {
                 [Doubled(0), Stored, Doubled(1), Unchecked],
             ),
             ("a failed write goes", &[&[1, 2, 3], &[1, 2]], [Stored, Stored, Unchecked, Unchecked]),
-            ("an earlier run's numbers", &[&[1, 1, 900], &[]], [Ambiguous; 4]),
             ("a later stranger", &[&[1, 2], &[1, 900]], [Stored, Lost(1), Unchecked, Unchecked]),
         ] {
             let mut ledger = ledger();
             for read in reads {
-                ledger.add_audit(5000, Ok(counts(read)));
+                ledger.add_audit(5000, Ok(reading(0, read)));
                 ledger.add_audit(5000, Err(String::new()));
                 ledger.audits.pop();
             }
@@ -196,9 +253,11 @@ mod tests {
 
     #[test]
     fn numbers_continue_above_those_of_an_earlier_run() {
-        for (read, expected) in [([1, 2], 5), ([1, 900], 901)] {
+        for (read, expected, fate) in [([1, 1, 4], 5, Doubled(0)), ([1, 1, 900], 901, Ambiguous)] {
             let mut ledger = ledger();
-            ledger.add_audit(5000, Ok(counts(&read)));
+            ledger.skip_earlier_run(&counts(&read));
+            ledger.add_audit(5000, Ok(reading(0, &read)));
+            assert_eq!(ledger.entries[0].fate, fate);
             let index = ledger.send(InstanceId::FIRST, 6000);
             assert_eq!(ledger.entries[index].number, expected);
         }
@@ -208,7 +267,7 @@ mod tests {
     fn audit_waits_only_for_numbers_that_no_earlier_audit_has_missed() {
         let mut ledger = ledger();
         assert_eq!(ledger.newly_missing(5000, &counts(&[1])), 1);
-        ledger.add_audit(5000, Ok(counts(&[1])));
+        ledger.add_audit(5000, Ok(reading(0, &[1])));
         assert_eq!([5000, 9000].map(|began| ledger.newly_missing(began, &counts(&[1]))), [0, 1]);
     }
 }

@@ -90,6 +90,9 @@ impl ApplicationArgs {
                        --leads or --write";
             return Err(why.to_owned());
         }
+        if self.read.as_ref().is_some_and(Probe::names_number) {
+            return Err("--read gets no LAB_NUMBER: let it print all stored numbers".to_owned());
+        }
         if self.downtime_max.is_some() && self.write.is_none() && self.ready.is_none() {
             return Err("--max-downtime-s has nothing to measure: give --write or --ready".into());
         }
@@ -137,6 +140,8 @@ mod tests {
             ("--max-downtime-s=-1 --write=true", false),
             ("--max-downtime-s=NaN --write=true", false),
             ("--read=true", false),
+            ("--write=$LAB_NUMBER --read=true", true),
+            ("--write=true --read=$LAB_NUMBER", false),
         ] {
             let cli = Cli::try_parse_from(["lab"].into_iter().chain(options.split(' ')));
             assert_eq!(cli.is_ok_and(|cli| cli.application.check().is_ok()), is_valid, "{options}");

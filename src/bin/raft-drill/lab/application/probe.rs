@@ -49,6 +49,9 @@ impl std::str::FromStr for Probe {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.trim().is_empty() {
+            return Err("the command is empty, and would always succeed".to_owned());
+        }
         if !text.starts_with("http://") && !text.starts_with("https://") {
             return Ok(Self::Script(text.to_owned()));
         }
@@ -68,6 +71,11 @@ impl Probe {
     fn url(&self, id: InstanceId) -> Option<Uri> {
         let Self::Url(template) = self else { return None };
         expand(template, id, Some(1))
+    }
+
+    pub fn names_number(&self) -> bool {
+        let (Self::Url(text) | Self::Script(text)) = self;
+        text.contains(WRITE_VARIABLE)
     }
 
     pub fn is_one_url(&self) -> bool {
@@ -294,7 +302,8 @@ mod tests {
             assert_eq!(probe.is_one_url(), is_one_url, "{text}");
             assert_eq!(probe.own_host(InstanceId::FIRST).as_deref(), host, "{text}");
         }
-        for wrong in ["http://", "http://a:800{n}/", "http://a:800$N/", "http://a/{instance}"] {
+        for wrong in [" ", "http://", "http://a:800{n}/", "http://a:800$N/", "http://a/{instance}"]
+        {
             assert!(wrong.parse::<Probe>().is_err(), "{wrong}");
         }
     }

@@ -4,12 +4,12 @@ use super::command::Launcher;
 use super::numbers;
 use super::probe::Probe;
 use crate::lab::instance::{InstanceId, Ms};
-use crate::lab::ledger::{Counts, Entry, Reply, WRITE_WITHIN};
+use crate::lab::ledger::{Audit, Entry, Reading, Reply, WRITE_WITHIN};
 use crate::lab::record::Record;
 use http::Method;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, RwLock};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -27,6 +27,8 @@ pub struct Workload {
     limit: Ms,
     /// Keeps the audits in the order of their beginnings.
     turn: Mutex<()>,
+    /// Holds new writes back during a read that may show the numbers of an earlier run.
+    gate: RwLock<()>,
 }
 
 impl Workload {
@@ -39,7 +41,8 @@ impl Workload {
         limit: Ms,
     ) -> Arc<Self> {
         let instances = launcher.stage.record().instances.len();
-        let workload = Arc::new(Self { launcher, write, read, limit, turn: Mutex::new(()) });
+        let (turn, gate) = (Mutex::new(()), RwLock::new(()));
+        let workload = Arc::new(Self { launcher, write, read, limit, turn, gate });
         for id in (0..instances).map(InstanceId::from_index) {
             tokio::spawn(workload.clone().keep_writing(id));
         }
@@ -56,6 +59,7 @@ impl Workload {
     async fn keep_writing(self: Arc<Self>, id: InstanceId) {
         let stage = &self.launcher.stage;
         while stage.record().end == 0 && stage.record().admits(size_of::<Entry>()) {
+            drop(self.gate.read().await);
             let next = Instant::now() + INTERVAL;
             let index = stage.record().ledger.send(id, stage.now());
             timeout(OVERTAKE_AFTER, tokio::spawn(self.clone().write(index))).await.ok();
@@ -100,7 +104,8 @@ impl Workload {
                 Ok(id) => self.read(read, id).await,
                 Err(why) => break Err(why),
             };
-            let missing = |counts| stage.record().ledger.newly_missing(began, counts);
+            let missing =
+                |reading: &Reading| stage.record().ledger.newly_missing(began, &reading.counts);
             match result.as_ref().map(missing) {
                 Ok(0) => break result,
                 Ok(missing) if missing < fewest => {
@@ -114,11 +119,19 @@ impl Workload {
         stage.record().ledger.add_audit(began, result);
     }
 
-    async fn read(&self, read: &Probe, id: InstanceId) -> Result<Counts, String> {
-        let output = read.call(&self.launcher, id, Method::GET, None, READ_WITHIN).await;
-        let name = self.launcher.stage.record().name_of(id);
+    async fn read(&self, read: &Probe, reader: InstanceId) -> Result<Reading, String> {
+        let stage = &self.launcher.stage;
+        let is_first = stage.record().ledger.audits.iter().all(Audit::has_failed);
+        let _gate = if is_first { Some(self.gate.write().await) } else { None };
+        let output = read.call(&self.launcher, reader, Method::GET, None, READ_WITHIN).await;
         let counts = output.and_then(|output| numbers::parse(&output));
-        counts.map_err(|why| format!("for {name}, --read {why}"))
+        let mut record = stage.record();
+        let counts =
+            counts.map_err(|why| format!("for {}, --read {why}", record.name_of(reader)))?;
+        if is_first {
+            record.ledger.skip_earlier_run(&counts);
+        }
+        Ok(Reading { reader, counts })
     }
 }
 
@@ -173,6 +186,15 @@ mod tests {
         until(&workload, |record| !record.ledger.audits.is_empty()).await;
         let ledger = workload.launcher.stage.record().ledger.clone();
         assert_eq!((ledger.entries[0].fate, &ledger.audits[0].failure), (Fate::Stored, &None));
+    }
+
+    #[tokio::test]
+    async fn slow_first_read_still_shows_the_numbers_of_an_earlier_run() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = "sleep 2; seq 15; cat numbers";
+        let workload = start(&dir, "echo $LAB_NUMBER >> numbers", read, 0);
+        until(&workload, |record| !record.ledger.audits.is_empty()).await;
+        assert_eq!(workload.launcher.stage.record().ledger.entries[0].fate, Fate::Ambiguous);
     }
 
     #[tokio::test]

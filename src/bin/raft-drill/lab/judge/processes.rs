@@ -46,11 +46,11 @@ pub(super) struct Contender<'r> {
 
 impl<'r> Case<'r> {
     /// The holders and waiters of locks at the end of the record. A key outside a queue counts as a
-    /// lock only if several clients have tried to put it.
+    /// lock only if several clients have asked for it.
     pub(super) fn present_contenders(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Contender<'r>> {
         let (mut taken, mut contenders) = (BTreeSet::new(), Vec::new());
         let mut users: BTreeMap<&[u8], BTreeSet<&str>> = BTreeMap::new();
-        for call in self.calls.values().flatten().filter(|call| call.lease != 0) {
+        for call in self.calls.values().flatten() {
             users.entry(&call.key).or_default().insert(&call.client);
         }
         for leased_key in leased_keys.all.iter().filter(|key| key.end.is_none()) {

@@ -63,6 +63,9 @@ impl Awaited {
             Self::Leader => {
                 format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
             }
+            Self::Acknowledgement if record.ledger.refusals.is_empty() => {
+                "--write to answer".into()
+            }
             Self::Acknowledgement => {
                 let refusals = record.ledger.refusals.iter();
                 let refusal =
@@ -103,10 +106,13 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
         Some(Awaited::Instance(id))
     } else if course.asks_leads && !record.instances.iter().any(Instance::leads_now) {
         Some(Awaited::Leader)
+    } else if course.asks_read
+        && record.ledger.audits.is_empty()
+        && record.ledger.has_served_since(0)
+    {
+        Some(Awaited::Audit)
     } else if course.asks_write && record.ledger.acknowledgers(now).is_empty() {
         Some(Awaited::Acknowledgement)
-    } else if course.asks_read && record.ledger.audits.is_empty() {
-        Some(Awaited::Audit)
     } else if let Some((id, _)) = late {
         Some(Awaited::AllReady(id))
     } else {

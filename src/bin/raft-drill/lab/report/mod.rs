@@ -328,7 +328,7 @@ impl<'r> Report<'r> {
         // Show the instance instead of the client's full name, to keep the table narrow.
         let instance = self.record.instance_of(client).map(|id| id.to_string());
         let down = match downtime {
-            Some(Downtime { own, with_cluster: ..100 }) => seconds(own),
+            Some(Downtime { own, with_cluster: ..250 }) => seconds(own),
             Some(Downtime { own, with_cluster }) => {
                 format!("{} (+{})", seconds(own), seconds(with_cluster))
             }

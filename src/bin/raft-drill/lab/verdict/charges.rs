@@ -38,9 +38,12 @@ impl Charge {
 
     /// Whether `other` may have harmed a standby earlier, which shows only when it must take over.
     fn follows(&self, other: &Self) -> bool {
-        matches!(self.finding.rule, Rule::TwoLeaders | Rule::NoLeader)
-            && !other.finding.is_from_probe()
-            && other.faults.first() < self.faults.last()
+        let is_cause = match (self.finding.rule, other.finding.rule) {
+            (Rule::NoLeader, Rule::NotReady) => true,
+            (Rule::TwoLeaders | Rule::NoLeader, _) => !other.finding.is_from_probe(),
+            _ => false,
+        };
+        is_cause && other.faults.first() < self.faults.last()
     }
 }
 
@@ -166,6 +169,7 @@ mod tests {
             ("two-leaders@1 stalled@1 stalled@3", "--leads", "two-leaders<stalled<stalled"),
             ("two-leaders@1 registration-lost@3", "--leads", "two-leaders registration-lost"),
             ("two-leaders@1 write-lost@1", "--leads", "two-leaders write-lost"),
+            ("not-ready@1 no-leader@2", "--leads", "no-leader<not-ready"),
             ("stalled@1 write-lost@2", "--write", "stalled write-lost"),
             ("two-leaders@1 stalled@1", "--leads --tolerate", "stalled two-leaders"),
             (

@@ -24,7 +24,7 @@ const STARVED: &str =
     "the cluster was available for less than half of the time: is this host too busy?";
 const HELD: &str =
     "the lab was slow to accept the application's connections: is this host too busy?";
-const BLURRED: &str = "a takeover exceeded --max-takeover-s, but the cluster stalled meanwhile: \
+const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the cluster stalled meanwhile: \
                        is this host too busy?";
 const NO_LIMIT: &str = "no limit was given";
 const IDLE: &str =
@@ -156,7 +156,7 @@ fn weigh(
         proof::unproved_failover(record, &judgement.failovers, standard.is_strict)
     {
         inconclusive(&why)
-    } else if standard.is_blurred(&judgement.failovers) {
+    } else if standard.is_blurred(record, judgement) {
         inconclusive(BLURRED)
     } else if is_idle(record) {
         let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));

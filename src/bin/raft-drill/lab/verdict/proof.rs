@@ -32,7 +32,7 @@ pub fn unproved_failover(
             let fault = &record.faults[failover.fault];
             fault.awaits_goal() && fault.kind != Kind::Outside
         }
-        Some(Lack::Standby) | None => false,
+        Some(Lack::Leader | Lack::Standby) | None => false,
     };
     if record.needs_failover() && tested(failovers).next().is_none() {
         let first = failovers.first().and_then(|failover| lack(record, failover));
@@ -64,8 +64,9 @@ pub fn summary(record: &Record, failovers: &[Failover], writes: Writes) -> Optio
         1 => format!("1 failover, in {longest}"),
         count => format!("{count} failovers, the longest {longest}"),
     };
-    let Writes { acknowledged, lost, doubled, is_checked } = writes;
+    let Writes { acknowledged, lost, doubled, returned, is_checked } = writes;
     let of_lost = match lost {
+        0 if returned > 0 => format!("{} missing under one leader", thousands(returned)),
         0 if is_checked => "none lost".to_owned(),
         0 => "not checked".to_owned(),
         _ => format!("{} lost", thousands(lost)),

@@ -2,9 +2,10 @@
 
 use crate::lab::fault::Ms;
 use crate::lab::finding::{Finding, Rule};
-use crate::lab::judge::probes::{Failover, Lack};
+use crate::lab::judge::probes::{Downtime, Failover, Lack};
 use crate::lab::judge::{Judgement, seconds};
 use crate::lab::record::Record;
+use std::ops::Range;
 
 #[derive(Clone)]
 pub struct Standard {
@@ -52,13 +53,17 @@ impl Standard {
         takeovers.chain(downtimes).collect()
     }
 
-    /// Whether a takeover kept `--max-takeover-s` only because a stall of the cluster is not
-    /// counted. Such a run can neither pass nor fail.
-    pub(super) fn is_blurred(&self, failovers: &[Failover]) -> bool {
-        self.takeover_max.is_some_and(|max| {
-            measured(failovers)
-                .any(|failover| (failover.took_while_served..failover.took).contains(&max))
-        })
+    /// Whether a figure kept its limit only because a stall of the cluster is not counted, although
+    /// the fault did not touch the cluster. Such a run can neither pass nor fail.
+    pub(super) fn is_blurred(&self, record: &Record, judgement: &Judgement) -> bool {
+        let spans = |range: Range<Ms>, max: Option<Ms>| max.is_some_and(|max| range.contains(&max));
+        let mut downtimes = record.faults.iter().zip(&judgement.downtimes);
+        measured(&judgement.failovers)
+            .any(|failover| spans(failover.took_while_served..failover.took, self.takeover_max))
+            || downtimes.any(|(fault, downtime)| {
+                let Downtime { own, with_cluster } = downtime.unwrap_or_default();
+                fault.kind.has_goal() && spans(own..own + with_cluster, self.downtime_max)
+            })
     }
 }
 
@@ -69,5 +74,5 @@ impl Default for Standard {
 }
 
 fn measured(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
-    failovers.iter().filter(|failover| failover.lack != Some(Lack::Standby))
+    failovers.iter().filter(|failover| !matches!(failover.lack, Some(Lack::Leader | Lack::Standby)))
 }

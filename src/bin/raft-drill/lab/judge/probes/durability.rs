@@ -13,6 +13,24 @@ const AFTER_FAULT: Ms = 3000;
 const NUMBERS_SHOWN: usize = 5;
 const GROUPS_SHOWN: usize = 8;
 
+#[derive(Clone, Copy)]
+enum Harm {
+    Lost,
+    Doubled,
+    Returned,
+}
+
+impl Harm {
+    /// The index of the audit that first showed this harm to `entry`.
+    fn since(self, entry: &Entry) -> Option<usize> {
+        match (self, entry.fate) {
+            (Self::Lost, Fate::Lost(audit)) | (Self::Doubled, Fate::Doubled(audit)) => Some(audit),
+            (Self::Returned, Fate::Stored) => Some(entry.hole?.audit),
+            _ => None,
+        }
+    }
+}
+
 /// What became of the writes of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
@@ -20,6 +38,8 @@ pub struct Writes {
     pub acknowledged: usize,
     pub lost: usize,
     pub doubled: usize,
+    /// The numbers that one leader lacked, and that only another leader has shown since.
+    pub returned: usize,
     /// Whether the latest audit succeeded.
     pub is_checked: bool,
 }
@@ -36,22 +56,30 @@ impl Writes {
             acknowledged: count(&|entry| {
                 entry.acknowledged().is_some() && (!is_checked || is_covered(entry))
             }),
-            lost: count(&|entry| matches!(entry.fate, Fate::Lost(_))),
-            doubled: count(&|entry| matches!(entry.fate, Fate::Doubled(_))),
+            lost: count(&|entry| Harm::Lost.since(entry).is_some()),
+            doubled: count(&|entry| Harm::Doubled.since(entry).is_some()),
+            returned: count(&|entry| Harm::Returned.since(entry).is_some()),
             is_checked,
         }
     }
 }
 
-/// `write-lost`: an acknowledged number is missing once the application has recovered.
+/// `write-lost`: an acknowledged number is missing once the application has recovered. If only
+/// another leader has shown the number since, that is a warning.
+///
 /// `write-doubled`: a number that the lab sent once is stored twice.
 pub fn findings(record: &Record, writes: Writes) -> impl Iterator<Item = Finding> {
-    let [all, lost, doubled] = [writes.acknowledged, writes.lost, writes.doubled].map(thousands);
+    let [all, lost, doubled, returned] =
+        [writes.acknowledged, writes.lost, writes.doubled, writes.returned].map(thousands);
     let of_lost = format!("--read lacks {lost} of {all} acknowledged numbers.");
     let of_doubled = format!("--read shows {doubled} of the numbers more than once.");
-    [(Rule::WriteLost, of_lost), (Rule::WriteDoubled, of_doubled)]
-        .into_iter()
-        .filter_map(|(rule, summary)| finding(record, rule, summary))
+    let of_returned = format!(
+        "A leader lacked {returned} of {all} acknowledged numbers, which returned only with \
+         another leader."
+    );
+    let of_returned = (writes.lost == 0).then_some((Harm::Returned, of_returned));
+    let all = [(Harm::Lost, of_lost), (Harm::Doubled, of_doubled)].into_iter().chain(of_returned);
+    all.filter_map(|(harm, summary)| finding(record, harm, summary))
 }
 
 /// The fault that harmed `entry`: the first that was still to come or in effect, among those that
@@ -64,13 +92,11 @@ fn cause<'r>(record: &'r Record, entry: &Entry, audit: usize) -> Option<&'r Faul
     faults.find(|fault| entry.sent <= fault.to + AFTER_FAULT).or(fault_at(record, between.end))
 }
 
-/// One finding for all numbers that break `rule`, with a sentence for each fault and instance.
-fn finding(record: &Record, rule: Rule, summary: String) -> Option<Finding> {
+/// One finding for all numbers that suffered `harm`, with a sentence for each fault and instance.
+fn finding(record: &Record, harm: Harm, summary: String) -> Option<Finding> {
     let mut groups = BTreeMap::<(Option<usize>, InstanceId), Vec<&Entry>>::new();
     for entry in &record.ledger.entries {
-        if let (Rule::WriteLost, Fate::Lost(audit)) | (Rule::WriteDoubled, Fate::Doubled(audit)) =
-            (rule, entry.fate)
-        {
+        if let Some(audit) = harm.since(entry) {
             let fault = cause(record, entry, audit).map(|fault| fault.id);
             groups.entry((fault, entry.instance)).or_default().push(entry);
         }
@@ -90,11 +116,17 @@ fn finding(record: &Record, rule: Rule, summary: String) -> Option<Finding> {
         format!("{when}: {count}, {how} {name} ({numbers}).")
     });
     let hint = first_fault.is_none().then(|| {
-        "Does --read print the numbers that --write stores, and is $LAB_NUMBER in single quotes?"
+        "Does --read print what --write stores, does --write fail when it is refused (curl needs \
+         --fail), and is $LAB_NUMBER in single quotes?"
             .to_owned()
     });
     let what = [summary].into_iter().chain(sentences).chain(hint).collect::<Vec<_>>().join(" ");
     let instances: BTreeSet<InstanceId> = groups.keys().map(|(_, id)| *id).collect();
     let names: Vec<String> = instances.into_iter().map(|id| record.name_of(id)).collect();
-    Some(Finding::without_call(rule, &names.join(" and "), at, what))
+    let (rule, doubt) = match harm {
+        Harm::Lost => (Rule::WriteLost, None),
+        Harm::Doubled => (Rule::WriteDoubled, None),
+        Harm::Returned => (Rule::WriteLost, Some("that leader may only have lagged")),
+    };
+    Some(Finding { doubt, ..Finding::without_call(rule, &names.join(" and "), at, what) })
 }

@@ -4,13 +4,15 @@ use super::readiness::are_standbys_ready;
 use super::{Gap, Inquiry, OVERLAP_MAX, Takeover};
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{Answer, InstanceId};
-use crate::lab::judge::locks::locks;
+use crate::lab::judge::locks::{Tenure, locks};
 use crate::lab::times::Times;
 use std::ops::Range;
 
 /// An instance's state at a fault is read from this long before it, because the fault affects a
 /// probe that is in flight.
 const JUST_BEFORE: Ms = 1000;
+/// A lock elects a leader only if it has been held for this long. Otherwise it may guard one job.
+const REIGN_MIN: Ms = 2000;
 
 /// A fault of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub struct Failover {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
+    /// Nothing shows that the instance was the leader.
+    Leader,
     Standby,
     Successor,
     /// Nothing shows that the old leader stopped its work.
@@ -35,6 +39,9 @@ pub enum Lack {
 impl Lack {
     pub fn describe(self) -> &'static str {
         match self {
+            Self::Leader => {
+                "several instances acknowledged, so the leader is unknown; give --leads"
+            }
             Self::Standby => "no standby was ready",
             Self::Successor => "no other instance took over",
             Self::Abdication => {
@@ -55,9 +62,10 @@ impl Inquiry<'_, '_> {
     /// known to have stopped. Returns `None` for a fault that did not depose the leader.
     fn failover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Failover> {
         let deposes = fault.kind.has_goal() || fault.kind == Kind::DeleteKey;
-        let old = fault.instance.filter(|id| deposes && self.was_leader(*id, fault, window))?;
+        let old = fault.instance.filter(|id| deposes && self.may_have_led(*id, fault))?;
         let successor = self.successor(old, window).map(|(at, _)| at);
         let lack = match successor {
+            None if self.is_hidden(old, window) => Some(Lack::Leader),
             _ if !self.has_standby(old, fault.from) => Some(Lack::Standby),
             None => Some(Lack::Successor),
             Some(at) => (!self.has_stopped(old, fault, at)).then_some(Lack::Abdication),
@@ -82,26 +90,48 @@ impl Inquiry<'_, '_> {
         !self.case.record.course.asks_leads && self.leaders_before(at).len() > 1
     }
 
-    /// Whether `id` led when `fault` hit it. If the instances share the writes, the others may
-    /// merely forward them. Then `id` counts only if it was dead or wholly frozen afterwards, and
-    /// if no other instance held a lock alone.
-    fn was_leader(&self, id: InstanceId, fault: &Fault, window: &Range<Ms>) -> bool {
+    /// The tenures of the lock that elects the leader at `at`, each with its instance, from the
+    /// current tenure on. Such a lock is a queue, or a key that another instance has asked for.
+    fn election(&self, at: Ms) -> Option<Vec<(Ms, InstanceId)>> {
+        let record = self.case.record;
+        let holder = |tenure: &Tenure| record.instance_of(&tenure.lease.renewed.client);
+        let is_contested = |tenure: &Tenure| {
+            let mut calls =
+                record.calls.iter().filter(|call| call.key == tenure.leased_key.put.key);
+            tenure.leased_key.is_queued
+                || calls.any(|call| record.instance_of(&call.client) != holder(tenure))
+        };
+        let elects = |tenure: &Tenure| {
+            tenure.time().contains(&at) && tenure.start.at + REIGN_MIN <= at && is_contested(tenure)
+        };
+        locks(record, self.leased_keys).filter(|(is_known, _)| *is_known).find_map(
+            |(_, tenures)| {
+                let since = &tenures[tenures.iter().position(elects)?..];
+                since.iter().map(|tenure| Some((tenure.start.at, holder(tenure)?))).collect()
+            },
+        )
+    }
+
+    /// Whether `id` may have led when `fault` hit it. If the instances share the writes, only a
+    /// lock can tell.
+    fn may_have_led(&self, id: InstanceId, fault: &Fault) -> bool {
         if !self.is_shared(fault.from) {
             return self.leaders_before(fault.from).contains(&id);
         }
-        let record = self.case.record;
-        let locks = locks(record, self.leased_keys).filter(|(is_known, _)| *is_known);
-        let held = locks.flat_map(|(_, tenures)| tenures);
-        let holders: Vec<_> = (held.filter(|tenure| tenure.time().contains(&fault.from)))
-            .filter_map(|tenure| record.instance_of(&tenure.lease.renewed.client))
-            .collect();
         fault.aim.as_deref() != Some("standby")
-            && (holders.is_empty() || holders.contains(&id))
-            && self.gone_at(id, window).is_some()
+            && self.election(fault.from).is_none_or(|tenures| tenures[0].1 == id)
+    }
+
+    /// Whether a takeover from `old` could not be seen: the instances share the writes without a
+    /// lock, and the others may have gone on forwarding them to `old`.
+    fn is_hidden(&self, old: InstanceId, window: &Range<Ms>) -> bool {
+        self.is_shared(window.start)
+            && self.election(window.start).is_none()
+            && self.gone_at(old, window).is_none()
     }
 
     /// The first moment of `time` at which the instance was dead or wholly frozen.
-    fn gone_at(&self, id: InstanceId, time: &Range<Ms>) -> Option<Ms> {
+    pub(super) fn gone_at(&self, id: InstanceId, time: &Range<Ms>) -> Option<Ms> {
         let gone = Times::from(time.clone()).without(&self.conducts[id.index()].acting);
         gone.spans().next().map(|span| span.start)
     }
@@ -116,12 +146,16 @@ impl Inquiry<'_, '_> {
         let is_successor = |(at, id): &(Ms, InstanceId)| window.contains(at) && *id != old;
         if self.case.record.course.asks_leads {
             self.new_leaderships(window).filter(is_successor).min()
-        } else if self.is_shared(window.start) {
+        } else if !self.is_shared(window.start) {
+            ledger.acknowledgements(window.start).filter(is_successor).min()
+        } else if let Some(tenures) = self.election(window.start) {
+            let (elected, id) = tenures.into_iter().find(is_successor)?;
+            let acknowledged = ledger.acknowledgements(elected).map(|(at, _)| (at, id));
+            acknowledged.filter(is_successor).min()
+        } else {
             let sent = ledger.sent_since(self.gone_at(old, window)?).iter();
             let served = sent.filter_map(|entry| Some((entry.acknowledged()?, entry.instance)));
             served.filter(is_successor).min()
-        } else {
-            ledger.acknowledgements(window.start).filter(is_successor).min()
         }
     }
 
@@ -130,7 +164,7 @@ impl Inquiry<'_, '_> {
         let old = match self.leaders_before(fault.from)[..] {
             [] => None,
             [only] => Some(only),
-            _ => fault.instance.filter(|id| self.was_leader(*id, fault, window)),
+            _ => fault.instance.filter(|id| self.may_have_led(*id, fault)),
         };
         let successor = old.and_then(|old| self.successor(old, window));
         let is_vacant =

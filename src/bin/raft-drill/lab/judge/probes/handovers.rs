@@ -49,8 +49,12 @@ impl<'r> Inquiry<'_, 'r> {
             self.has_expired(key) && key.end.is_some_and(|end| end.at <= time.end + NOTICED_WITHIN)
         };
         let key = self.keys_of(old, time.start).filter(is_awaited).find(|key| is_lock(key))?;
+        let has_stayed = self
+            .gone_at(old, &(time.start..self.case.record.end))
+            .is_none_or(|at| at >= time.start + self.case.limit);
+        let how = if has_stayed { "did not exit within the recovery timeout, and " } else { "" };
         let what = format!(
-            "After SIGTERM, the leader left its key {} to expire, so the takeover took {}.",
+            "After SIGTERM, the leader {how}left its key {} to expire, so the takeover took {}.",
             quoted(&key.put.key),
             seconds(time.end - time.start)
         );

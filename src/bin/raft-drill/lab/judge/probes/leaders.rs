@@ -69,7 +69,8 @@ impl Inquiry<'_, '_> {
     /// `two-leaders`: two instances say that they lead, at the same time and for more than 2 s.
     fn two_leaders(&self, overlap: &Overlap) -> Option<Finding> {
         let Overlap { pair: [first, second], time } = overlap;
-        let hint = if time.start < self.case.first_fault() {
+        let was_led = self.led.within(&(0..time.start)).length() > BLIP;
+        let hint = if time.start < self.case.first_fault() && !was_led {
             " The overlap began before any fault: does --leads use $LAB_INSTANCE to ask each \
              instance?"
         } else {

@@ -27,12 +27,14 @@ impl Inquiry<'_, '_> {
         fault.map_or(0, |fault| fault.id)
     }
 
-    /// For each fault, the pause that was longest while the cluster was available.
+    /// For each fault, the longest pause while the cluster was available, and while it was not.
     pub(super) fn longest_pauses(&self) -> Vec<Option<Downtime>> {
         let mut longest = vec![None::<Downtime>; self.case.record.faults.len()];
         for pause in self.pauses.iter().filter(|pause| !pause.is_empty()) {
-            let slot = &mut longest[self.cause(pause)];
-            *slot = (*slot).max(Some(self.downtime(&pause.clone().into())));
+            let Downtime { own, with_cluster } = self.downtime(&pause.clone().into());
+            let known = longest[self.cause(pause)].get_or_insert_default();
+            known.own = known.own.max(own);
+            known.with_cluster = known.with_cluster.max(with_cluster);
         }
         longest
     }

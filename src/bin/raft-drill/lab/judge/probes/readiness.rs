@@ -16,7 +16,7 @@ const REJOIN_MAX: Ms = 60_000;
 
 /// The downtime after one fault: the longest pause between acknowledgements, or without `--write`
 /// the time during which no instance was ready.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Downtime {
     /// The application's downtime while the cluster was available.
     pub own: Ms,

@@ -1,6 +1,6 @@
 //! Tests the rules for `--write` and `--read`.
 
-use super::Level::{Clean, Fails};
+use super::Level::{Clean, Fails, Warns};
 use super::check;
 use super::probes::{END, LIMIT, failover, hit};
 use crate::lab::fault::{Fault, Kind, Ms};
@@ -9,7 +9,7 @@ use crate::lab::instance::{Answers, InstanceId};
 use crate::lab::judge::probes::{Downtime, Mark, marks};
 use crate::lab::judge::recovery::is_pending;
 use crate::lab::judge::{judge, thousands};
-use crate::lab::ledger::{Counts, Ledger, Number, Reply};
+use crate::lab::ledger::{Counts, Ledger, Number, Reading, Reply};
 use crate::lab::record::Record;
 use crate::lab::verdict::{Outcome, Standard, decide};
 use std::ops::Range;
@@ -36,7 +36,8 @@ pub fn audit(record: &mut Record, began: Ms, edit: impl FnOnce(&mut Counts)) {
     let stored = entries.filter(|entry| entry.acknowledged().is_some_and(|at| at <= began));
     let mut counts = stored.map(|entry| (entry.number, 1)).collect();
     edit(&mut counts);
-    record.ledger.add_audit(began, Ok(counts));
+    let reader = record.ledger.acknowledgers(began).pop_last().unwrap_or(InstanceId::FIRST);
+    record.ledger.add_audit(began, Ok(Reading { reader, counts }));
 }
 
 /// Like `failover`, but only the acknowledgements show the leader. They pause from 10 s to 16 s.
@@ -71,6 +72,10 @@ fn acknowledged_number_is_lost_if_the_latest_successful_read_lacks_it() {
         Fails,
         &[
             (Clean, "the successor has caught up", |r| audit(r, END, |_| {})),
+            (Warns, "only the old leader shows the numbers again", |r| {
+                let counts = r.ledger.entries.iter().map(|entry| (entry.number, 1)).collect();
+                r.ledger.add_audit(END, Ok(Reading { reader: InstanceId::FIRST, counts }));
+            }),
             (Fails, "a later read failed", |r| r.ledger.add_audit(END, Err(String::new()))),
             (Clean, "the writes had failed", |r| {
                 acknowledge(r, [0..9, 16..120]);
@@ -146,6 +151,9 @@ fn downtime_is_the_pause_between_acknowledgements_although_a_standby_is_ready() 
     record.serving = vec![0..12_000, 15_000..END];
     let downtime = Downtime { own: 20_100, with_cluster: 3000 };
     assert_eq!(judge(&record, LIMIT).downtimes, [Some(downtime)]);
+    record.serving = vec![0..9900, 33_000..END];
+    let downtime = Downtime { own: 100, with_cluster: 23_100 };
+    assert_eq!(judge(&record, LIMIT).downtimes, [Some(downtime)], "the cluster was down as long");
 }
 
 #[test]

@@ -155,7 +155,7 @@ fn acknowledgements_alone_can_prove_a_failover() {
                 share(r);
                 cut_off(r);
             },
-            &[],
+            &[Some(Lack::Leader)],
         ),
         (
             "both take writes, and the other holds the lock",
@@ -164,6 +164,25 @@ fn acknowledgements_alone_can_prove_a_failover() {
                 lock(r, 1);
             },
             &[],
+        ),
+        (
+            "both take writes, and the lock stays vacant",
+            |r| {
+                share(r);
+                lock(r, 0);
+            },
+            &[Some(Lack::Successor)],
+        ),
+        (
+            "both take writes, and the lock moves at a cut-off",
+            |r| {
+                share(r);
+                cut_off(r);
+                lock(r, 0);
+                inherit(r, "lock/6");
+                audit(r, END, |_| {});
+            },
+            TESTED,
         ),
     ];
     check_lacks(|| orders(Kind::KillInstance), rows);
@@ -178,6 +197,15 @@ fn lock(record: &mut Record, index: usize) {
     record.lease_ends.insert(5, 15_100);
     process(record, "", "app", 0..END);
     record.processes[0].instance = Some(InstanceId::from_index(index));
+}
+
+/// Lets the second instance put `key` with a lease, just after the lease of `lock` has expired.
+fn inherit(record: &mut Record, key: &str) {
+    record.changes.push(change(key, 6, 15_900));
+    let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
+    record.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
+    process(record, "other", "app", 0..END);
+    record.processes[1].instance = Some(second());
 }
 
 #[test]
@@ -225,7 +253,8 @@ fn takeover_or_downtime_beyond_the_users_limit_fails_the_run() {
     assert_eq!(verdict(Some(5999), None, 0), (Failed, Some(Rule::SlowTakeover)));
     assert_eq!(verdict(None, Some(6099), 0), (Failed, Some(Rule::LongDowntime)));
     assert_eq!(verdict(Some(5000), None, 2000), (Inconclusive, None));
-    assert_eq!(verdict(None, Some(5000), 2000), (Passed, None));
+    assert_eq!(verdict(None, Some(5000), 2000), (Inconclusive, None));
+    assert_eq!(verdict(Some(6000), Some(6100), 2000), (Passed, None));
 }
 
 #[test]
@@ -247,11 +276,7 @@ fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
             (Clean, "the key is a registration", |r| r.queues.clear()),
             (Warns, "the successor puts the same key", |r| {
                 r.queues.clear();
-                r.changes.push(change("lock/5", 6, 15_900));
-                let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
-                r.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
-                process(r, "other", "app", 0..END);
-                r.processes[1].instance = Some(second());
+                inherit(r, "lock/5");
             }),
         ],
     );
