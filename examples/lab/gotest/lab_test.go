@@ -49,8 +49,8 @@ func newLab(t *testing.T) *lab {
 	return &lab{t: t, folder: t.TempDir()}
 }
 
-// start has the lab start the instances, and waits until one of them leads and takes writes. The lab
-// and the instances end with the test.
+// start has the lab start the instances, and waits until one of them leads and takes writes. The
+// lab and the instances end with the test.
 func (l *lab) start(command ...string) {
 	arguments := append([]string{"lab", "run", "--scenario=none", "--report=" + l.folder}, options...)
 	process := exec.Command("raft-drill", append(append(arguments, "--"), command...)...)

@@ -33,8 +33,8 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
     }
 }
 
-/// The instance that `target` names. If that instance takes writes, this returns just after its next
-/// acknowledgement, because a fault then meets a write that is not yet safe.
+/// The instance that `target` names. If that instance takes writes, this returns just after its
+/// next acknowledgement, because a fault then meets a write that is not yet safe.
 pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
     let queue = stage.review(move |record| judge::lock_queue(record, limit)).await;
     let id = choose(&stage.record(), target, &queue, stage.now(), stage.is_scheduled)?;

@@ -190,7 +190,7 @@ impl Record {
     /// The running instances that lead at `now`, the likeliest first.
     ///
     /// With `--leads`, these say yes, and the latest claim comes first, because it holds the lock.
-    /// Otherwise they have just acknowledged a write. If several have, the faults take them in turn.
+    /// Otherwise they have just acknowledged a write. Of several, the faults take each in turn.
     pub fn leaders(&self, now: Ms) -> Vec<InstanceId> {
         let running = self.numbered().filter(|(_, instance)| instance.is_running());
         if self.course.asks_leads {

@@ -222,7 +222,8 @@ impl Setup {
         member.variables.extend(self.variables.iter().cloned());
     }
 
-    /// Starts the probes and the writes. They get a separate load balancer, which client faults do not affect.
+    /// Starts the probes and the writes. They get a separate load balancer, which client faults do
+    /// not affect.
     fn probe(
         &self,
         stage: &Arc<Stage>,

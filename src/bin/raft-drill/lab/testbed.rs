@@ -277,8 +277,8 @@ impl Testbed {
         Ok((fault, task))
     }
 
-    /// Records each loss of the application's leader that the lab has not caused as a fault, so that
-    /// all rules apply to it.
+    /// Records each loss of the application's leader that the lab has not caused as a fault, so
+    /// that all rules apply to it.
     pub async fn adopt_outside_faults(self: Arc<Self>) {
         let mut watcher = outside::Watcher::default();
         loop {

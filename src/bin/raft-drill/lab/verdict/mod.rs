@@ -24,8 +24,8 @@ const STARVED: &str =
     "the cluster was available for less than half of the time: is this host too busy?";
 const HELD: &str =
     "the lab was slow to accept the application's connections: is this host too busy?";
-const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the cluster stalled meanwhile: \
-                       is this host too busy?";
+const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the cluster stalled \
+                       meanwhile: is this host too busy?";
 const NO_LIMIT: &str = "no limit was given";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
