@@ -38,13 +38,18 @@ impl Watcher {
         };
         self.up_since = self.up_since.or_else(|| is_up().then_some(now));
         let since = self.up_since?.max(now.saturating_sub(LATELY));
+        let active =
+            record.faults.iter().filter(|fault| fault.kind == Kind::Outside && !fault.ended);
+        let struck: Vec<_> =
+            active.filter_map(|fault| Some((fault.instance?, fault.from))).collect();
+        for (id, led) in struck {
+            note_vanishing(record, id, led, now);
+        }
         let ids = (0..record.instances.len()).map(InstanceId::from_index);
         let former: Vec<_> =
             ids.filter_map(|id| Some((id, last_led(record, id, since)?))).collect();
         former.into_iter().find_map(|(id, led)| {
-            if let Some(at) = vanished(record, id, led, now) {
-                record.instances[id.index()].end_life(at);
-            }
+            note_vanishing(record, id, led, now);
             is_lost(record, id, led, now, limit).then(|| {
                 let from = led.max(record.faults.last().map_or(0, |fault| fault.from));
                 let duration = Kind::Outside.default_duration();
@@ -74,9 +79,10 @@ fn last_led(record: &Record, id: InstanceId, since: Ms) -> Option<Ms> {
     (led >= since).then_some(led).filter(|_| !record.faults.iter().any(explains))
 }
 
-/// When an instance on another host was last heard of, if it has vanished since it `led`. The lab
-/// sees no process there, but a live instance would campaign again.
-fn vanished(record: &Record, id: InstanceId, led: Ms, now: Ms) -> Option<Ms> {
+/// Ends the life of an instance on another host, if it has vanished since it `led`. The lab sees no
+/// process there, but a live instance would campaign again. The probe of a stopped container may
+/// hang, so its last yes counts only until another instance leads.
+fn note_vanishing(record: &mut Record, id: InstanceId, led: Ms, now: Ms) {
     let mut processes = record.processes.iter().filter(|process| process.instance == Some(id));
     let is_unconnected = processes.all(|process| {
         process.pid.is_none() && process.connections.iter().all(|count| *count == 0)
@@ -84,7 +90,9 @@ fn vanished(record: &Record, id: InstanceId, led: Ms, now: Ms) -> Option<Ms> {
     let mut calls = record.calls.iter().rev().take_while(|call| call.ended > led);
     let heard = calls.find(|call| record.instance_of(&call.client) == Some(id));
     let heard = heard.map_or(led, |call| call.ended);
-    (is_unconnected && heard + QUIET < now && !record.leaders(now).contains(&id)).then_some(heard)
+    if is_unconnected && heard + QUIET < now && record.leaders(now) != [id] {
+        record.instances[id.index()].end_life(heard);
+    }
 }
 
 /// Whether the instance that `led` is dead, or has stopped leading long after any other fault.
@@ -215,6 +223,20 @@ mod tests {
         let fault = watcher.look(&mut record, 31_000, 11_000).unwrap();
         record.faults.push(Fault { to: 32_000, ended: true, ..fault });
         assert!(watcher.look(&mut record, 33_000, 11_000).is_none());
+    }
+
+    #[test]
+    fn container_whose_probe_hangs_is_dead_once_another_instance_leads() {
+        let (mut record, mut watcher) = (record(Yes), Watcher { up_since: Some(0) });
+        record.processes[0].pid = None;
+        assert!(watcher.look(&mut record, 33_000, 11_000).is_none());
+        record.instances[1].leads.add(33_000..33_001, Yes, String::new());
+        record.calls = vec![Call { ended: 33_000, ..Call::default() }];
+        let fault = watcher.look(&mut record, 34_000, 11_000).unwrap();
+        record.faults.push(fault);
+        assert!(record.instances[0].is_running(), "the instance has just called");
+        watcher.look(&mut record, 36_000, 11_000);
+        assert!(!record.instances[0].is_running());
     }
 
     #[test]

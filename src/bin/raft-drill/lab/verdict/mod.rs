@@ -32,6 +32,8 @@ const IDLE: &str =
 const UNRECOVERED: &str = "the application's calls still failed, but the run ended too soon to \
      judge whether it recovers";
 const NO_FAULT: &str = "no fault was played";
+const OWN_FAULT: &str =
+    "; a failover that you cause counts only with --instances, and --leads or --write";
 const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
 const CRASH_LOOP: &str = "the command kept crashing again and again after the faults had ended";
 /// This many crashes within one recovery timeout before the end of a run count as a crash loop.
@@ -203,7 +205,8 @@ fn shortfall(record: &Record) -> Option<String> {
         return Some(format!("the fault {} {}", fault.title(), fault.note));
     }
     if record.faults.is_empty() {
-        return Some(NO_FAULT.to_owned());
+        let hint = if record.needs_failover() { "" } else { OWN_FAULT };
+        return Some(format!("{NO_FAULT}{hint}"));
     }
     let (played, planned) =
         (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
