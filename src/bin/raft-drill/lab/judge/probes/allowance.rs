@@ -15,7 +15,7 @@ const LEASE_MIN: Ms = 30_000;
 /// data, such as a cache.
 const DATA_LEASE_MAX: Ms = 120_000;
 
-/// The recovery timeout `limit`, plus the application's longest lease, but at least `LEASE_MIN`.
+/// The recovery timeout `limit`, plus the longest lease, which counts as at least `LEASE_MIN`.
 pub fn allowance(record: &Record, limit: Ms) -> Ms {
     let holds =
         |method: Method| matches!(method, Method::KeepAlive | Method::Txn) || method.queues();

@@ -76,13 +76,22 @@ impl Inquiry<'_, '_> {
     }
 
     /// The instances that led just before `at`.
-    pub(super) fn leaders_before(&self, at: Ms) -> Vec<InstanceId> {
+    fn leaders_before(&self, at: Ms) -> Vec<InstanceId> {
         let record = self.case.record;
         if !record.course.asks_leads {
             return record.ledger.acknowledgers(at).into_iter().collect();
         }
         let led = |id: &InstanceId| was(&self.conducts[id.index()].leading, at);
         record.numbered().map(|(id, _)| id).filter(led).collect()
+    }
+
+    /// The one instance that is known to have led just before `at`.
+    pub(super) fn sole_leader(&self, at: Ms) -> Option<InstanceId> {
+        match self.leaders_before(at)[..] {
+            [only] => Some(only),
+            _ if self.is_shared(at) => Some(self.election(at)?[0].1),
+            _ => None,
+        }
     }
 
     /// Whether the instances share the writes, so that an acknowledgement does not show a leader.
@@ -161,11 +170,8 @@ impl Inquiry<'_, '_> {
 
     /// The change of the leader during `window`, as the acknowledgements show it.
     pub(super) fn takeover_of_writes(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
-        let old = match self.leaders_before(fault.from)[..] {
-            [] => None,
-            [only] => Some(only),
-            _ => fault.instance.filter(|id| self.may_have_led(*id, fault)),
-        };
+        let target = fault.instance.filter(|id| self.may_have_led(*id, fault));
+        let old = self.sole_leader(fault.from).or(target);
         let successor = old.and_then(|old| self.successor(old, window));
         let is_vacant =
             self.case.record.course.asks_write && self.leaders_before(window.end).is_empty();

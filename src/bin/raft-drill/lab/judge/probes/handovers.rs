@@ -12,7 +12,7 @@ impl<'r> Inquiry<'_, 'r> {
     pub(super) fn handover_warnings(&self) -> Vec<Finding> {
         let windows = self.case.windows().filter(|_| self.case.record.needs_failover());
         let warning = |(fault, window): (&Fault, Range<Ms>)| {
-            let [old] = self.leaders_before(fault.from)[..] else { return None };
+            let old = self.sole_leader(fault.from)?;
             if fault.kind == Kind::StopInstance && fault.hits(old) {
                 self.unreleased(old, fault.from..self.successor(old, &window)?.0)
             } else {

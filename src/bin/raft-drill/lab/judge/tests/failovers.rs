@@ -273,6 +273,11 @@ fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
             (Clean, "it deleted its key, and the standby polls", |r| {
                 r.changes[1] = change("lock/5", 0, 10_100);
             }),
+            (Warns, "its standby forwards writes, and there is no --leads", |r| {
+                r.course.asks_leads = false;
+                acknowledge(r, [0..10, 0..120]);
+                inherit(r, "lock/6");
+            }),
             (Clean, "the key is a registration", |r| r.queues.clear()),
             (Warns, "the successor puts the same key", |r| {
                 r.queues.clear();
