@@ -4,6 +4,7 @@ use super::Case;
 use super::leased_keys::NOTICED_WITHIN;
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
+use crate::lab::instance::Roster;
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method};
 use clap::ValueEnum as _;
@@ -70,9 +71,10 @@ impl Usage {
             }
             Rule::WriteRepeated => !course.asks_read && any(|call| call.plain_write().is_some()),
             Rule::WorkStopped => !course.knows_leader() && any(|call| call.write.is_some()),
-            Rule::TwoLeaders | Rule::NoLeader => record.instances.len() > 1,
+            Rule::TwoLeaders => record.instances.len() > 1 && record.roster != Roster::Discovered,
             Rule::WriteLost | Rule::WriteDoubled => course.asks_write,
             Rule::ReadWentBack
+            | Rule::NoLeader
             | Rule::NotReady
             | Rule::SlowTakeover
             | Rule::LongDowntime

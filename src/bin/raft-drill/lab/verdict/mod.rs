@@ -38,6 +38,7 @@ const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER an
 const CRASH_LOOP: &str = "the command kept crashing again and again after the faults had ended";
 /// This many crashes within one recovery timeout before the end of a run count as a crash loop.
 const CRASHES_MAX: usize = 3;
+const IDLE_AFTER: Ms = 2000;
 
 /// Whether the application passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,7 +217,8 @@ fn shortfall(record: &Record) -> Option<String> {
 /// Whether the application was too idle to be judged. This holds in two cases:
 ///
 /// - It received no response or event after the first fault began.
-/// - In the second half of the fault period, it received none and had no open watch.
+/// - In the second half of the fault period, it received none and had no open watch. A response
+///   just before the end counts, because the exit of a short test may take half of that period.
 fn is_idle(record: &Record) -> bool {
     let begin = record.faults.first().map_or(record.end, |fault| fault.from);
     let middle = begin.midpoint(record.end);
@@ -226,7 +228,7 @@ fn is_idle(record: &Record) -> bool {
     let times = answers.map(|call| call.ended).chain(events.map(|(_, at)| *at));
     let latest = times.filter(|at| *at < record.end).max().unwrap_or_default();
     let is_watching = record.watches.iter().any(|watch| watch.ended >= middle);
-    latest < begin || latest < middle && !is_watching
+    latest < begin || latest < middle && latest + IDLE_AFTER < record.end && !is_watching
 }
 
 #[cfg(test)]
@@ -309,6 +311,15 @@ mod tests {
                 },
                 [Inconclusive; 2],
                 "idle",
+            ),
+            (
+                "a short test that is slow to exit",
+                |r| {
+                    r.calls.truncate(11);
+                    r.end = 11_500;
+                },
+                [Passed; 2],
+                "",
             ),
             ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
         ]);
