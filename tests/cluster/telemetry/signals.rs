@@ -121,7 +121,7 @@ table! {
     one_halted_member_shows: Halted(&[3]),
         ["yy-" "yy-"] ["yyy" "yy-" "yy-" true] "halted" "RaftApplyHalted";
     three_halted_members_show: Halted(&[1, 2, 3]),
-        ["---" "---"] ["yyy" "---" "---" false] "halted" "RaftApplyHalted";
+        ["---" "---"] ["yyy" "---" "---" true] "halted" "RaftApplyHalted";
 
     unheard_leader_shows: Unheard(1),
         ["-yy" "-yy"] ["yyy" "-yy" "-yy" true] "no-quorum" "RaftMemberWithoutLeader";
