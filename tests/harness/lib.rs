@@ -20,6 +20,8 @@ pub mod checkers;
 pub mod client;
 pub mod cluster;
 pub mod compose;
+#[path = "../../src/bin/raft-drill/shared/docker.rs"]
+pub mod docker;
 pub mod etcd;
 pub mod generated;
 pub mod history;

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use harness::compose::containers::Containers;
 use harness::compose::docker::{PROJECT, has_wait, typed};
+use harness::docker::compose_tool;
 use harness::eventually;
-use harness::launch::compose_tool;
 use harness::steps::manual::record;
 
 pub const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");

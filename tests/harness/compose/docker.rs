@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::launch::{Process, compose_tool};
+use crate::docker::compose_tool;
+use crate::launch::Process;
 
 /// The compose project of these tests. It keeps their volumes apart from a user's cluster.
 pub const PROJECT: &str = "raft-node-test";

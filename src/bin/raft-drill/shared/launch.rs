@@ -1,12 +1,11 @@
-//! Starts other programs: members, etcd and the compose tool. The integration tests include this
-//! file, so it must not import other modules of `raft-drill`.
+//! Starts other programs: members and etcd. The integration tests include this file, so
+//! it must not import other modules of `raft-drill`.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
 
 /// A child process that is killed and reaped on drop.
 pub struct Process(Child);
@@ -82,18 +81,4 @@ pub fn etcd(
         .args(["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url])
         .args(["--initial-cluster", &etcd_cluster(peer_urls)]);
     command
-}
-
-/// Returns `docker compose` if it is installed, else `docker-compose`. The result is cached,
-/// because `docker-compose version` takes about as long as starting a container.
-pub fn compose_tool() -> Result<&'static [&'static str], String> {
-    static TOOL: LazyLock<Option<&'static [&'static str]>> = LazyLock::new(|| {
-        let tools: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
-        let is_installed = |tool: &&[&str]| {
-            let output = Command::new(tool[0]).args(&tool[1..]).arg("version").output();
-            output.is_ok_and(|output| output.status.success())
-        };
-        tools.into_iter().find(is_installed)
-    });
-    TOOL.ok_or_else(|| "cannot run `docker compose` or `docker-compose`: install one".to_owned())
 }

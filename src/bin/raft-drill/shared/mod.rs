@@ -1,6 +1,7 @@
 //! What the benchmarks, the drills and the lab have in common.
 
 pub mod cluster;
+pub mod docker;
 #[cfg(test)]
 pub mod fake;
 pub mod grpc;

@@ -3,9 +3,9 @@
 
 use super::kernel::Container;
 use crate::shared::cluster::control::{Cluster, Fault};
+use crate::shared::docker::{command, docker, inspect};
 use crate::shared::grpc::Endpoint;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// Docker compose names the peer network after the project, with this suffix.
 const PEER_NETWORK_SUFFIX: &str = "_peers";
@@ -158,7 +158,7 @@ impl Cluster for Docker {
     fn log_tail(&self, member: usize) -> String {
         // Read both streams: members log to standard error, and `docker logs` preserves that.
         let container = &self.containers[member];
-        match Command::new("docker").args(["logs", "--tail", "5", container]).output() {
+        match command(&["logs", "--tail", "5", container]).output() {
             Ok(logs) => String::from_utf8_lossy(&[logs.stdout, logs.stderr].concat()).into_owned(),
             Err(error) => error.to_string(),
         }
@@ -173,24 +173,6 @@ fn networks_of(container: &str) -> Result<Vec<String>, String> {
     let format = "{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}";
     let names = inspect(container, format)?;
     Ok(names.split_whitespace().map(str::to_owned).collect())
-}
-
-/// Runs `docker inspect` on a container with `format`.
-pub fn inspect(container: &str, format: &str) -> Result<String, String> {
-    docker(&["inspect", "--format", format, container])
-}
-
-/// Runs `docker` with `args`, and returns its output.
-pub fn docker(args: &[&str]) -> Result<String, String> {
-    let output = Command::new("docker")
-        .args(args)
-        .output()
-        .map_err(|error| format!("cannot run docker: {error}"))?;
-    if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("docker {}: {}", args.join(" "), complaint.trim()));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 #[cfg(test)]

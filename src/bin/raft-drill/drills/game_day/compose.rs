@@ -4,13 +4,11 @@
 //! Docker's labels contain the path of the project's files, so the tool works in any directory. The
 //! commands are those of `docs/membership.md`.
 
-use crate::drills::failover::docker::{docker, inspect};
+use crate::shared::docker::{compose, docker, inspect, output};
 use crate::shared::grpc::Endpoint;
-use crate::shared::launch::compose_tool;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// Machines of the compose file that are not initial members, and the variables for their ids.
 pub const SPARES: [Spare; 2] = [
@@ -127,9 +125,8 @@ impl Compose {
     }
 
     fn run(&self, shell: &[(&str, String)], words: &[&str]) -> Result<(), String> {
-        let tool = compose_tool()?;
-        let mut command = Command::new(tool[0]);
-        command.args(&tool[1..]).args(["--project-name", &self.name]);
+        let mut command = compose()?;
+        command.args(["--project-name", &self.name]);
         for file in &self.files {
             command.args(["--file", file]);
         }
@@ -139,10 +136,7 @@ impl Compose {
             .current_dir(directory_or_here(&self.directory))
             .env("NODE_IMAGE", &self.image)
             .envs(shell.iter().map(|(name, value)| (name, value)));
-        let output = command.output().map_err(|error| format!("cannot run compose: {error}"))?;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        let failed = || format!("compose {}: {}", words.join(" "), complaint.trim());
-        output.status.success().then_some(()).ok_or_else(failed)
+        output(&mut command).map(drop)
     }
 }
 

@@ -3,13 +3,14 @@
 use super::compose::{Compose, SPARES, Spare};
 use super::health::{Health, HealthWatch};
 use super::step::{Action, Change, Step};
-use crate::drills::failover::docker::{Docker, docker, inspect};
+use crate::drills::failover::docker::Docker;
 use crate::drills::failover::round::{
     self, ELECTION_WAIT_MAX, Injection, RETURN_TIMEOUT, StepError, Trace, run_blocking,
 };
 use crate::drills::probe::{Impact, PaceArgs, Probe};
 use crate::shared::cluster::control::{Cluster, Fault};
 use crate::shared::cluster::survey::{self, Steady};
+use crate::shared::docker::{docker, inspect};
 use crate::shared::grpc::{self, CallError, Endpoint};
 use crate::shared::output;
 use raft_node::proto::etcdserverpb::{
