@@ -1,0 +1,140 @@
+//! Recognises the services that are members of etcd or of raft-node, and their client ports.
+
+use super::model::{items, text};
+use serde_json::Value;
+
+const USUAL_PORT: u16 = 2379;
+const PEER_PORTS: [u16; 2] = [2380, 5001];
+const SERVERS: [&str; 2] = ["etcd", "raft-node"];
+/// The first arguments with which a server's binary does something else than run a member.
+const TOOLS: [&str; 6] = ["grpc-proxy", "gateway", "health", "snapshot", "archive", "doctor"];
+/// In a shell's arguments, a program's name follows these words.
+const BEFORE_PROGRAM: [&str; 7] = ["-c", "-ec", "-ce", "--", "exec", "&&", ";"];
+/// The variables that only a member has.
+const MEMBER_VARIABLES: [&str; 3] =
+    ["ETCD_LISTEN_CLIENT_URLS", "ETCD_ADVERTISE_CLIENT_URLS", "RAFT_PEERS"];
+
+/// The words of the entry point and the command, also from within a shell's script.
+fn words(service: &Value) -> Vec<String> {
+    let arguments = items(&service["entrypoint"]).chain(items(&service["command"])).map(text);
+    let line = arguments.collect::<Vec<_>>().join(" ").replace("\\\n", " ");
+    let line = line.replace([';', '\n'], " ; ").replace(['"', '\''], "");
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// The value of a flag, which etcd takes with one dash or two.
+fn flag<'w>(words: &'w [String], name: &str) -> Option<&'w str> {
+    words.iter().enumerate().find_map(|(at, word)| {
+        match word.strip_prefix('-')?.trim_start_matches('-').strip_prefix(name)? {
+            "" => words.get(at + 1).map(String::as_str),
+            rest => rest.strip_prefix('='),
+        }
+    })
+}
+
+/// Whether `service` runs a member. A command decides before the image does, because jobs use
+/// etcd's image for `etcdctl`, and Patroni's image runs etcd.
+pub fn is_member(service: &Value) -> bool {
+    let words = words(service);
+    let starts_server = |at: usize| {
+        SERVERS.contains(&file_name(&words[at]))
+            && (at == 0 || BEFORE_PROGRAM.contains(&&*words[at - 1]))
+            && words.get(at + 1).is_none_or(|next| !TOOLS.contains(&&**next))
+    };
+    let image = file_name(text(&service["image"])).split([':', '@']).next().unwrap_or_default();
+    let is_servers_image = SERVERS.contains(&image) || image.ends_with("-etcd");
+    let has_variable = |name: &&str| service["environment"][name].is_string();
+    let keeps_program = words.first().is_none_or(|first| first.starts_with('-'));
+    (0..words.len()).any(starts_server)
+        || flag(&words, "listen-client-urls").is_some()
+        || keeps_program && (is_servers_image || MEMBER_VARIABLES.iter().any(has_variable))
+}
+
+/// The URLs on which the member `service` listens for clients, as far as the compose file has them.
+fn client_urls(service: &Value) -> String {
+    let (words, variables) = (words(service), &service["environment"]);
+    let urls = flag(&words, "listen-client-urls")
+        .or(variables["ETCD_LISTEN_CLIENT_URLS"].as_str())
+        .or(variables["RAFT_CLIENT_LISTEN"].as_str());
+    urls.unwrap_or_default().to_owned()
+}
+
+/// The ports on which clients may call the member `service`, the likeliest first. A configuration
+/// file is not read, so without URLs the exposed ports count.
+pub fn client_ports(service: &Value) -> Vec<u16> {
+    let port_of = |url: &str| url.trim_end_matches('/').rsplit(':').next()?.parse().ok();
+    let mut found: Vec<u16> = client_urls(service).split(',').filter_map(port_of).collect();
+    if found.is_empty() {
+        let published = items(&service["ports"]).filter_map(|port| port["target"].as_u64());
+        let exposed = items(&service["expose"]).filter_map(|port| text(port).parse().ok());
+        let named = published.filter_map(|port| port.try_into().ok()).chain(exposed);
+        found = [USUAL_PORT].into_iter().chain(named).collect();
+        found.retain(|port| !PEER_PORTS.contains(port));
+    }
+    let is_first = |(at, port): &(usize, &u16)| !found[..*at].contains(port);
+    found.iter().enumerate().filter(is_first).map(|(_, port)| *port).collect()
+}
+
+/// Whether all clients of the member `service` use TLS.
+pub fn needs_tls(service: &Value) -> bool {
+    client_urls(service).split(',').all(|url| url.starts_with("https://"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn member_is_recognised_by_its_command_its_image_or_its_variables() {
+        for service in [
+            json!({"image": "quay.io/coreos/etcd:v3.5.17"}),
+            json!({"image": "bitnami/etcd@sha256:00", "environment": {"A": "b"}}),
+            json!({"image": "localhost:5000/rancher/mirrored-coreos-etcd:v3.5"}),
+            json!({"image": "gcr.io/etcd-development/etcd", "command": ["--name", "a"]}),
+            json!({"image": "patroni", "command": ["etcd", "-name", "etcd1"]}),
+            json!({"image": "x", "entrypoint": ["/usr/local/bin/etcd"]}),
+            json!({"image": "x", "command": ["sh", "-c", "mkdir /d\nexec etcd \\\n --name a"]}),
+            json!({"image": "x", "command": ["/start", "--listen-client-urls=http://a:1"]}),
+            json!({"build": {}, "environment": {"ETCD_ADVERTISE_CLIENT_URLS": "http://a:1"}}),
+            json!({"image": "mine", "environment": {"RAFT_PEERS": "1=a:5001"}}),
+        ] {
+            assert!(is_member(&service), "{service}");
+        }
+    }
+
+    #[test]
+    fn client_or_tool_is_no_member() {
+        for service in [
+            json!({"image": "bitnami/etcd", "command": ["etcdctl", "put", "etcd", "1"]}),
+            json!({"image": "bitnami/etcd", "entrypoint": ["sh", "-c", "wait-for etcd 2379"]}),
+            json!({"image": "quay.io/coreos/etcd", "command": ["etcd", "grpc-proxy", "start"]}),
+            json!({"image": "raft-node", "entrypoint": ["python3", "/app.py"]}),
+            json!({"image": "evildecay/etcdkeeper"}),
+            json!({"image": "etcd/app", "command": ["serve", "--store", "etcd"]}),
+            json!({"image": "app", "environment": {"ETCD_ENDPOINTS": "etcd:2379"}}),
+        ] {
+            assert!(!is_member(&service), "{service}");
+        }
+    }
+
+    #[test]
+    fn client_ports_come_from_the_listen_urls_or_else_from_the_exposed_ports() {
+        let urls = "http://10.0.0.1:4001/,http://[::1]:4001,https://0.0.0.0:2379";
+        for (service, ports, is_secured) in [
+            (json!({}), vec![2379], false),
+            (json!({"command": ["etcd", "-listen-client-urls", urls]}), vec![4001, 2379], false),
+            (json!({"command": ["--listen-client-urls='https://a:7'"]}), vec![7], true),
+            (json!({"environment": {"ETCD_LISTEN_CLIENT_URLS": "http://a:8"}}), vec![8], false),
+            (json!({"ports": [{"target": 2380}, {"target": 9}]}), vec![2379, 9], false),
+            (json!({"expose": ["2379", "9"]}), vec![2379, 9], false),
+        ] {
+            let found = (client_ports(&service), needs_tls(&service));
+            assert_eq!(found, (ports, is_secured), "{service}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Turns the user's project into a copy that shares no name, port, network or volume with the
+//! original, so that both can run at once.
+
+use super::model::{entries, entries_mut, items, remove, replicas, text};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+/// Drops the networks and volumes that no service uses.
+pub fn prune(model: &mut Value) {
+    let services = || entries(&model["services"]).map(|(_, service)| service);
+    let networks = services().flat_map(|service| entries(&service["networks"]));
+    let networks: BTreeSet<String> = networks.map(|(name, _)| name.clone()).collect();
+    let mounts = services().flat_map(|service| items(&service["volumes"]));
+    let volumes: BTreeSet<String> = mounts.map(|mount| text(&mount["source"]).into()).collect();
+    for (section, used) in [("networks", networks), ("volumes", volumes)] {
+        if let Some(all) = model.get_mut(section).and_then(Value::as_object_mut) {
+            all.retain(|name, _| used.contains(name));
+        }
+    }
+}
+
+/// Separates `model`, and returns a note on each setting that the copy does not honour.
+/// `taken_subnets` are those of the networks that exist.
+pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<String>, String> {
+    let original = model.clone();
+    for (name, service) in entries_mut(&mut model["services"]) {
+        keep_host_names(&original, name, service);
+        // A label could make the user's own proxy route to the copy, and a logging driver could
+        // feed the user's own collector.
+        for key in ["container_name", "ports", "profiles", "labels", "logging"] {
+            remove(service, key);
+        }
+        if let Some(build) = service.get_mut("build") {
+            remove(build, "tags");
+        }
+    }
+    for (_, volume) in model.get_mut("volumes").into_iter().flat_map(entries_mut) {
+        if volume["external"] != true {
+            remove(volume, "name");
+        }
+    }
+    let mut notes = Vec::new();
+    for (name, network) in model.get_mut("networks").into_iter().flat_map(entries_mut) {
+        if network["external"] == true || !matches!(text(&network["driver"]), "" | "bridge") {
+            *network = json!({});
+            notes.push(format!(
+                "Not honoured: the network {name} reaches no other project or host."
+            ));
+        }
+        remove(network, "name");
+        if let Some(options) = network.get_mut("driver_opts") {
+            remove(options, "com.docker.network.bridge.name");
+        }
+        let is_taken = |subnet: &&str| taken_subnets.iter().any(|taken| taken == subnet);
+        let Some(subnet) = subnets(network).find(is_taken).map(str::to_owned) else { continue };
+        if fixed_addresses(&original, name).next().is_some() {
+            return Err(format!(
+                "the lab cannot honour the fixed addresses in the network {name}, because its \
+                 subnet {subnet} is in use: stop the project with `docker compose down` first"
+            ));
+        }
+        remove(network, "ipam");
+        notes.push(format!("Not honoured: the subnet {subnet} of the network {name} is in use."));
+    }
+    Ok(notes)
+}
+
+/// Adds the names that docker derives from the original's container and networks as aliases.
+fn keep_host_names(original: &Value, name: &str, service: &mut Value) {
+    let container = match service["container_name"].as_str() {
+        Some(container) => container.to_owned(),
+        None if replicas(service) == 1 => format!("{}-{name}-1", text(&original["name"])),
+        None => name.to_owned(),
+    };
+    for (network, joined) in service.get_mut("networks").into_iter().flat_map(entries_mut) {
+        let domain = text(&original["networks"][network]["name"]);
+        let derived = [format!("{name}.{domain}"), format!("{container}.{domain}")];
+        let given = items(&joined["aliases"]).map(|alias| text(alias).to_owned());
+        let aliases: BTreeSet<String> = given.chain(derived).chain([container.clone()]).collect();
+        joined["aliases"] = json!(aliases);
+    }
+}
+
+fn subnets(network: &Value) -> impl Iterator<Item = &str> {
+    items(&network["ipam"]["config"]).map(|pool| text(&pool["subnet"]))
+}
+
+fn fixed_addresses<'m>(model: &'m Value, network: &'m str) -> impl Iterator<Item = &'m str> {
+    let joined = entries(&model["services"]).map(move |(_, service)| &service["networks"][network]);
+    joined.filter_map(|joined| joined["ipv4_address"].as_str().or(joined["ipv6_address"].as_str()))
+}
+
+/// The highest free address of `network`, if its services have fixed addresses. A container that
+/// the lab adds starts first, so docker would give it an address that a service claims later.
+pub fn spare_address(model: &Value, network: &str) -> Option<Ipv4Addr> {
+    let fixed: Vec<Ipv4Addr> =
+        fixed_addresses(model, network).filter_map(|address| address.parse().ok()).collect();
+    let pools = items(&model["networks"][network]["ipam"]["config"]);
+    pools.filter(|_| !fixed.is_empty()).find_map(|pool| {
+        let (base, length) = text(&pool["subnet"]).split_once('/')?;
+        let (base, length): (Ipv4Addr, u32) = (base.parse().ok()?, length.parse().ok()?);
+        let broadcast = base.to_bits() | u32::MAX.checked_shr(length)?;
+        let mut all = (base.to_bits() + 2..broadcast).rev().map(Ipv4Addr::from_bits);
+        all.find(|address| !fixed.contains(address) && pool["gateway"] != address.to_string())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shop() -> Value {
+        json!({
+            "name": "shop",
+            "services": {
+                "db": {
+                    "container_name": "pg", "ports": [{"target": 5432, "published": "5432"}],
+                    "labels": {"traefik.enable": "true"}, "profiles": ["full"],
+                    "networks": {"back": {"aliases": ["sql"]}, "edge": null},
+                    "volumes": [{"type": "volume", "source": "data"}],
+                },
+                "web": {"networks": {"back": null}},
+            },
+            "networks": {
+                "back": {"name": "backend", "ipam": {"config": [{"subnet": "10.5.0.0/24"}]}},
+                "edge": {"name": "proxy", "external": true},
+            },
+            "volumes": {"data": {"name": "precious"}, "unused": {"external": true}},
+        })
+    }
+
+    #[test]
+    fn copy_shares_nothing_with_the_original_and_keeps_its_host_names() {
+        let mut model = shop();
+        prune(&mut model);
+        let notes = separate(&mut model, &[]).unwrap();
+        let keys: Vec<_> = entries(&model["services"]["db"]).map(|(key, _)| key).collect();
+        assert_eq!(keys, ["networks", "volumes"]);
+        assert_eq!(model["volumes"], json!({"data": {}}));
+        let back = json!({"ipam": {"config": [{"subnet": "10.5.0.0/24"}]}});
+        assert_eq!(model["networks"], json!({"back": back, "edge": {}}));
+        let aliases = |name: &str| &model["services"][name]["networks"]["back"]["aliases"];
+        assert_eq!(*aliases("db"), json!(["db.backend", "pg", "pg.backend", "sql"]));
+        assert_eq!(*aliases("web"), json!(["shop-web-1", "shop-web-1.backend", "web.backend"]));
+        assert_eq!(notes, ["Not honoured: the network edge reaches no other project or host."]);
+    }
+
+    #[test]
+    fn subnet_in_use_is_dropped_unless_a_service_has_a_fixed_address_in_it() {
+        let (mut model, taken) = (shop(), ["10.5.0.0/24".to_owned()]);
+        assert_eq!(spare_address(&model, "back"), None);
+        assert!(separate(&mut model, &taken).unwrap()[0].contains("10.5.0.0/24"));
+        assert_eq!(model["networks"]["back"], json!({}));
+
+        let mut model = shop();
+        model["services"]["web"]["networks"]["back"]["ipv4_address"] = json!("10.5.0.254");
+        assert_eq!(spare_address(&model, "back"), Some(Ipv4Addr::new(10, 5, 0, 253)));
+        assert!(separate(&mut model.clone(), &taken).unwrap_err().contains("network back"));
+        assert!(separate(&mut model, &["10.6.0.0/24".to_owned()]).is_ok());
+    }
+}
