@@ -1,0 +1,89 @@
+//! Checks docker and the images, before a run starts anything.
+
+use super::model::{entries, replicas, text};
+use super::plan::Plan;
+use crate::shared::docker::{self, docker};
+use crate::shared::output;
+use std::collections::BTreeSet;
+
+const SOCKET_ADVICE: &str = "Start docker. If the lab itself runs in a container, grant it \
+     docker's socket with `--volume /var/run/docker.sock:/var/run/docker.sock`";
+
+/// Checks that docker's engine answers, and that Compose is recent enough.
+pub fn check_tools() -> Result<(), String> {
+    docker(&["--version"]).map_err(|why| format!("--compose needs docker: {why}"))?;
+    docker(&["version", "--format", "{{.Server.Version}}"])
+        .map_err(|why| format!("--compose needs a running docker: {why}\n{SOCKET_ADVICE}"))?;
+    let needed = "--compose needs Compose v2, which is the command `docker compose`";
+    let mut compose = docker::compose().map_err(|_| format!("{needed}: install it"))?;
+    let version = docker::output(compose.args(["version", "--short"]))?;
+    if is_v1(&version) {
+        return Err(format!("{needed}, but this host has docker-compose {version}: install v2"));
+    }
+    Ok(())
+}
+
+fn is_v1(version: &str) -> bool {
+    version.trim_start_matches('v').starts_with("1.")
+}
+
+/// The subnets of all networks that exist.
+pub fn taken_subnets() -> Result<Vec<String>, String> {
+    let networks = docker(&["network", "ls", "--quiet"])?;
+    let format = "{{range .IPAM.Config}}{{.Subnet}} {{end}}";
+    let mut command = docker::command(&["network", "inspect", "--format", format]);
+    // The exit code is ignored, because a network may vanish between the two commands.
+    let found = command.args(networks.lines()).output().map_err(|why| why.to_string())?;
+    Ok(String::from_utf8_lossy(&found.stdout).split_whitespace().map(str::to_owned).collect())
+}
+
+fn has_image(image: &str) -> bool {
+    docker(&["image", "inspect", "--format", "{{.Id}}", "--", image]).is_ok()
+}
+
+/// Checks the lab's own image, and pulls those of the project that Compose would pull. Returns a
+/// note on each image that Compose will not build anew.
+pub fn check_images(plan: &Plan) -> Result<Vec<String>, String> {
+    if !has_image(&plan.image) {
+        return Err(format!(
+            "the lab's image {:?} is missing, and is never pulled: run `docker compose build` in a \
+             clone of raft-node, or name the image in NODE_IMAGE",
+            plan.image
+        ));
+    }
+    let services = || entries(&plan.model["services"]);
+    let built = services().filter(|(_, service)| !service["build"].is_null());
+    let built: BTreeSet<&str> =
+        built.filter_map(|(_, service)| service["image"].as_str()).collect();
+    for (name, service) in services().filter(|(_, service)| replicas(service) > 0) {
+        let image = text(&service["image"]);
+        if image.is_empty() || built.contains(image) || has_image(image) {
+            continue;
+        }
+        let missing = format!("the image {image:?} of the service {name} is missing");
+        if service["pull_policy"] == "never" {
+            return Err(format!(
+                "{missing}, and its pull_policy is never: build or load the image"
+            ));
+        }
+        output::progress(&format!("The lab pulls {image:?}"));
+        let platform = service["platform"].as_str().map(|name| format!("--platform={name}"));
+        let mut pull = docker::command(&["pull", "--quiet"]);
+        docker::output(pull.args(platform).args(["--", image]))
+            .map_err(|why| format!("{missing}: build or pull the image. {why}"))?;
+    }
+    let kept = built.into_iter().filter(|image| *image != plan.image && has_image(image));
+    let note = |image| format!("The run uses the existing image {image:?}, without a new build.");
+    Ok(kept.map(note).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_compose_v1_is_too_old() {
+        let versions = ["1.29.2", "v1.25.0", "2.3.3", "v2.40.1-desktop.1", "5.0.0", "10.1.0"];
+        assert_eq!(versions.map(is_v1), [true, true, false, false, false, false]);
+    }
+}
