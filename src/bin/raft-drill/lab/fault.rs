@@ -74,6 +74,8 @@ pub enum Kind {
     StopInstance,
     /// The key of one instance's lock or election is deleted, while its lease lives
     DeleteKey,
+    /// One container of the application reaches nothing, while the probes still reach it
+    Isolate,
     /// The leader is lost for a reason outside the lab, such as `docker stop`.
     #[value(skip)]
     #[serde(skip_deserializing)]
@@ -125,6 +127,7 @@ impl Kind {
             | Self::LoseRequest
             | Self::StopInstance
             | Self::DeleteKey
+            | Self::Isolate
             | Self::Outside => Group::Instances,
         }
     }
@@ -146,7 +149,17 @@ impl Kind {
     /// Whether the fault lasts until its instance loses its lease. A duration given by the user
     /// overrides this.
     pub fn has_goal(self) -> bool {
-        self.keeps_instance_down() || matches!(self, Self::FreezeInstance | Self::CutOff)
+        self.keeps_instance_down() || self.cuts_off() || self == Self::FreezeInstance
+    }
+
+    /// Whether the instance keeps running, and reaches no member.
+    pub fn cuts_off(self) -> bool {
+        matches!(self, Self::CutOff | Self::Isolate)
+    }
+
+    /// Whether the fault can affect only an application that calls the cluster.
+    pub fn needs_caller(self) -> bool {
+        !self.keeps_instance_down() && !matches!(self, Self::FreezeInstance | Self::Isolate)
     }
 
     /// Whether the instance stays down until the fault ends.

@@ -50,7 +50,7 @@ pub enum Roster {
     /// The whole application counts as one instance, which has no number in reports.
     #[default]
     Whole,
-    /// The lab starts the instances, so it knows which processes descend from each.
+    /// The lab starts the instances, so it knows the processes or the container of each.
     Started,
     /// The user starts a known number of instances. A local process has its number in
     /// `LAB_INSTANCE`.
@@ -66,6 +66,10 @@ pub struct Instance {
     pub lives: Vec<Life>,
     /// Identifies the instance's running processes, if the lab has started them.
     pub launch: Option<Launch>,
+    /// When the instance's container last exited by itself.
+    pub crashed: Option<Ms>,
+    /// The exit code of a container that its restart policy leaves down.
+    pub final_exit: Option<i64>,
     pub ready: Answers,
     pub leads: Answers,
 }
@@ -96,6 +100,7 @@ impl Instance {
     pub fn begin_life(&mut self, now: Ms) {
         if !self.is_running() {
             self.lives.push(Life { began: now, ..Life::default() });
+            self.final_exit = None;
         }
     }
 

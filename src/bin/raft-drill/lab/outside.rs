@@ -2,7 +2,7 @@
 //! own kill, `docker stop` or `kubectl delete`.
 
 use super::fault::{Fault, Kind, Ms};
-use super::instance::{Answer, InstanceId};
+use super::instance::{Answer, InstanceId, Roster};
 use super::judge::warm_up::{self, Awaited};
 use super::record::Record;
 use std::time::Duration;
@@ -34,7 +34,10 @@ impl Watcher {
         }
         let is_up = || {
             let awaited = warm_up::awaited(record, now);
-            matches!(awaited, None | Some(Awaited::AllReady(_) | Awaited::SteadyTraffic))
+            matches!(
+                awaited,
+                None | Some(Awaited::AllReady(_) | Awaited::SteadyTraffic | Awaited::LateRequest)
+            )
         };
         self.up_since = self.up_since.or_else(|| is_up().then_some(now));
         let since = self.up_since?.max(now.saturating_sub(LATELY));
@@ -90,7 +93,8 @@ fn note_vanishing(record: &mut Record, id: InstanceId, led: Ms, now: Ms) {
     let mut calls = record.calls.iter().rev().take_while(|call| call.ended > led);
     let heard = calls.find(|call| record.instance_of(&call.client) == Some(id));
     let heard = heard.map_or(led, |call| call.ended);
-    if is_unconnected && heard + QUIET < now && record.leaders(now) != [id] {
+    let is_watched = record.roster == Roster::Started;
+    if !is_watched && is_unconnected && heard + QUIET < now && record.leaders(now) != [id] {
         record.instances[id.index()].end_life(heard);
     }
 }
@@ -107,7 +111,7 @@ fn is_lost(record: &Record, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bool
 mod tests {
     use super::*;
     use crate::lab::instance::Answer::{No, Silence, Yes};
-    use crate::lab::instance::{Instance, Life, Roster};
+    use crate::lab::instance::{Instance, Life};
     use crate::lab::record::Process;
     use crate::lab::traffic::Call;
 

@@ -3,7 +3,7 @@
 
 use super::fault::{Fault, Kind, Ms};
 use super::finding::Finding;
-use super::instance::{Answer, Instance, InstanceId, Period, Question, Roster};
+use super::instance::{Answer, Instance, InstanceId, Life, Period, Question, Roster};
 use super::ledger::Ledger;
 use super::secrets::Secrets;
 use super::times::Times;
@@ -11,6 +11,7 @@ use super::traffic::{Call, Change, Connection, Keys, Watch};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -60,6 +61,8 @@ pub struct Record {
     pub clients: BTreeMap<Arc<str>, usize>,
     /// The process groups of the currently running probe scripts.
     pub probes: BTreeSet<i32>,
+    /// For each connection by which a gateway reaches the proxy, its index in `processes`.
+    pub origins: BTreeMap<SocketAddr, usize>,
     /// The calls in flight, keyed by serial number. `open_watches` uses the same keys.
     pub open_calls: BTreeMap<u64, Call>,
     pub open_watches: BTreeMap<u64, Watch>,
@@ -102,6 +105,7 @@ pub struct Course {
     pub planned: usize,
     /// The faults of the scenario that this lab cannot play, and why.
     pub omitted: Vec<(Kind, &'static str)>,
+    pub has_containers: bool,
     pub needs_login: bool,
     pub asks_ready: bool,
     pub asks_leads: bool,
@@ -135,10 +139,11 @@ impl Course {
     }
 }
 
-/// A local process of the application. All callers on one remote host count as one process.
+/// A local process of the application. All callers on one remote host, or in one life of a
+/// container, count as one process.
 #[derive(Clone, Debug, Default)]
 pub struct Process {
-    /// The program name and process id, or the IP address if the process is unknown.
+    /// The program's or container's name with the process id, or else the IP address.
     pub name: String,
     pub program: String,
     pub pid: Option<i32>,
@@ -167,6 +172,15 @@ impl Record {
         self.serial
     }
 
+    /// Adds a process that has just connected, and returns its index.
+    pub fn add_process(&mut self, process: Process, now: Ms) -> Option<usize> {
+        let connections = vec![0; self.requests.len()];
+        self.admits(2 * size_of::<Process>()).then(|| {
+            self.processes.push(Process { began: now, connections, ..process });
+            self.processes.len() - 1
+        })
+    }
+
     pub fn process_of(&self, client: &str) -> Option<&Process> {
         self.clients.get(client).map(|at| &self.processes[*at])
     }
@@ -185,6 +199,54 @@ impl Record {
     /// Whether a pass needs a failover: there are several instances, and their leader is known.
     pub fn needs_failover(&self) -> bool {
         self.instances.len() > 1 && self.course.knows_leader()
+    }
+
+    /// Whether the probes could judge the instances even if these never call the cluster.
+    pub fn may_stand_alone(&self) -> bool {
+        self.roster == Roster::Started && self.needs_failover()
+    }
+
+    /// Whether the application has led or taken a write, and has never called the cluster. Such an
+    /// application is judged by its probes alone.
+    pub fn stands_alone(&self) -> bool {
+        let has_led = |instance: &Instance| instance.leads.first_yes(0).is_some();
+        self.may_stand_alone()
+            && !self.has_traffic()
+            && (self.instances.iter().any(has_led) || self.ledger.has_served_since(0))
+    }
+
+    /// When an instance began to take part in this `life`: at its first served call, or at its
+    /// start if no instance calls the cluster.
+    pub fn joined(&self, life: &Life) -> Option<Ms> {
+        let mut lives = self.instances.iter().flat_map(|instance| &instance.lives);
+        let needs_call = !self.may_stand_alone() || lives.any(|life| life.served.is_some());
+        if needs_call { life.served } else { Some(life.began) }
+    }
+
+    /// A sentence on the first container that its restart policy has left down.
+    pub fn final_exit(&self) -> Option<String> {
+        let (id, code) = self.numbered().find_map(|(id, found)| Some((id, found.final_exit?)))?;
+        Some(format!(
+            "{id} exited with the code {code}, and its restart policy leaves it down; if the exit \
+             is intended, give the service `restart: always`, or give --restart"
+        ))
+    }
+
+    /// Whether the lab caused the exit of the life that `began`, by ending the instance or by
+    /// starting it while the cluster was down. A program may rightly give up at startup, and leave
+    /// retries to its supervisor. `limit` is the recovery timeout.
+    pub fn is_exit_caused_by_lab(&self, id: InstanceId, began: Ms, exited: Ms, limit: Ms) -> bool {
+        let life = self.instances.get(id.index()).and_then(|instance| instance.life_at(began));
+        let was_served = life.is_some_and(|life| life.served.is_some());
+        self.faults.iter().filter(|fault| fault.hits(id)).any(|fault| {
+            let is_killed = began <= fault.from && (!fault.ended || exited <= fault.to);
+            let is_cold = (fault.from..fault.to + limit).contains(&began) && !was_served;
+            match fault.kind {
+                Kind::KillInstance | Kind::StopInstance => is_killed,
+                Kind::ColdStart => is_killed || is_cold,
+                _ => false,
+            }
+        })
     }
 
     /// The running instances that lead at `now`, the likeliest first.
@@ -377,6 +439,29 @@ mod tests {
         };
         assert_eq!(numbers(Roster::Discovered, 0), ["2", "1", "3", "5"]);
         assert_eq!(numbers(Roster::Declared, 2), ["2", "-", "1", "-"]);
+    }
+
+    #[test]
+    fn application_exit_is_excused_only_when_a_kill_or_cold_start_fault_caused_it() {
+        for (name, kind, began, served, exited, is_excused) in [
+            ("a kill", Kind::KillInstance, 0, Some(1), 10_001, true),
+            ("an exit after the restart", Kind::KillInstance, 21_000, None, 22_000, false),
+            ("an exit without a lease", Kind::CutOff, 0, Some(1), 15_000, false),
+            ("an exit without a cluster", Kind::ColdStart, 11_000, None, 21_000, true),
+            ("an exit after service", Kind::ColdStart, 11_000, Some(20_500), 21_000, false),
+            ("an exit beside a healthy cluster", Kind::ColdStart, 32_000, None, 33_000, false),
+        ] {
+            let id = InstanceId::FIRST;
+            let fault = Fault { instance: Some(id), ..Fault::sample(kind, None, 10_000, 20_000) };
+            let lives = vec![Life { began, served, ended: Some(exited) }];
+            let instances = vec![Instance { lives, ..Instance::default() }];
+            let record = Record { faults: vec![fault], instances, ..Record::default() };
+            assert_eq!(
+                record.is_exit_caused_by_lab(id, began, exited, 11_000),
+                is_excused,
+                "{name}"
+            );
+        }
     }
 
     #[test]

@@ -153,8 +153,7 @@ pub fn is_starved(record: &Record) -> bool {
 /// The latest time at which a correct client may still be in backoff after a fault that made all
 /// members unreachable. An exponential backoff can grow as long as the fault itself.
 pub fn backoff_end(fault: &Fault) -> Option<Ms> {
-    (fault.kind.is_outage() || fault.kind == Kind::CutOff)
-        .then(|| fault.to + (fault.to - fault.from))
+    (fault.kind.is_outage() || fault.kind.cuts_off()).then(|| fault.to + (fault.to - fault.from))
 }
 
 /// The latest fault that began at or before `at`.

@@ -190,7 +190,7 @@ impl Case<'_> {
                     || watches.any(|watch| uses(watch.member, watch.requested..watch.ended));
                 (is_used, "no client used that member")
             }
-            Kind::FreezeInstance | Kind::CutOff => {
+            Kind::FreezeInstance | Kind::CutOff | Kind::Isolate => {
                 let is_own = |client| self.record.instance_of(client) == fault.instance;
                 let renewals = calls.filter(|call| call.ttl_s > 0 && call.sent < fault.from);
                 let ends = renewals.filter(|call| is_own(&call.client)).map(|call| {

@@ -33,6 +33,8 @@ pub enum Awaited {
     Audit,
     AllReady(InstanceId),
     SteadyTraffic,
+    /// The application works without the cluster so far.
+    LateRequest,
 }
 
 impl Awaited {
@@ -78,6 +80,7 @@ impl Awaited {
             Self::Audit => "--read to print the acknowledged numbers".to_owned(),
             Self::AllReady(id) => format!("{id} to pass --ready, for at most a minute"),
             Self::SteadyTraffic => "a long-running client that has opened its watches".to_owned(),
+            Self::LateRequest => "a request to the cluster, for at most 10 s".to_owned(),
         }
     }
 }
@@ -88,9 +91,10 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
     let course = &record.course;
     let first_ready =
         record.instances.iter().filter_map(|instance| instance.ready.first_yes(0)).min();
-    let has_called = |instance: &Instance| instance.lives.iter().any(|life| life.served.is_some());
+    let has_joined =
+        |instance: &Instance| instance.lives.iter().any(|life| record.joined(life).is_some());
     let is_counted = matches!(record.roster, Roster::Started | Roster::Declared);
-    let absent = record.numbered().find(|(_, instance)| is_counted && !has_called(instance));
+    let absent = record.numbered().find(|(_, instance)| is_counted && !has_joined(instance));
     let may_follow =
         record.instances.len() > 1 && first_ready.is_some_and(|at| now < at + ALL_READY_WITHIN);
     let late = record
@@ -100,7 +104,7 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
         None
     } else if course.asks_ready && first_ready.is_none() {
         Some(Awaited::Ready)
-    } else if !record.has_traffic() {
+    } else if !record.has_traffic() && !record.may_stand_alone() {
         Some(Awaited::Request)
     } else if let Some((id, _)) = absent {
         Some(Awaited::Instance(id))
@@ -115,9 +119,21 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
         Some(Awaited::Acknowledgement)
     } else if let Some((id, _)) = late {
         Some(Awaited::AllReady(id))
+    } else if !record.has_traffic() {
+        (now < up_since(record) + GROWTH_MAX).then_some(Awaited::LateRequest)
     } else {
         (!is_steady(record, now)).then_some(Awaited::SteadyTraffic)
     }
+}
+
+/// When the application had started, and each of its probes had first succeeded.
+fn up_since(record: &Record) -> Ms {
+    let of_instances = record.instances.iter().flat_map(|instance| {
+        [instance.lives.first().map(|life| life.began), instance.ready.first_yes(0)]
+    });
+    let led = record.instances.iter().filter_map(|instance| instance.leads.first_yes(0)).min();
+    let acknowledged = record.ledger.acknowledgements(0).map(|(at, _)| at).min();
+    of_instances.chain([led, acknowledged]).flatten().max().unwrap_or_default()
 }
 
 fn is_steady(record: &Record, now: Ms) -> bool {

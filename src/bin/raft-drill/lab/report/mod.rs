@@ -198,12 +198,9 @@ impl<'r> Report<'r> {
         }
         let takeovers = self.shows_takeovers().then(|| format!("; takeovers: {}", tally.takeovers));
         let takeovers = takeovers.unwrap_or_default();
-        let mut lines = vec![format!(
-            "Tested: faults: {} of {}; calls: {}, failed: {}; watches broken: {}, resumed: {}; \
-             compactions met: {}; regular work: {}; kept leases ended: {}; holders deposed: {}; \
-             lost replies: {}{takeovers}.",
-            self.record.faults.len(),
-            course.planned.max(self.record.faults.len()),
+        let traffic = format!(
+            "; calls: {}, failed: {}; watches broken: {}, resumed: {}; compactions met: {}; \
+             regular work: {}; kept leases ended: {}; holders deposed: {}; lost replies: {}",
             tally.calls,
             tally.calls_failed,
             tally.watches_broken,
@@ -213,7 +210,11 @@ impl<'r> Report<'r> {
             tally.leases_ended,
             tally.holders_deposed,
             tally.replies_lost,
-        )];
+        );
+        let traffic = if self.record.stands_alone() { "" } else { &traffic };
+        let played = self.record.faults.len();
+        let planned = course.planned.max(played);
+        let mut lines = vec![format!("Tested: faults: {played} of {planned}{traffic}{takeovers}.")];
         let mut lacks: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         let untested = self.verdict.untested.iter();
         for (rule, why) in untested.filter(|(rule, _)| tally.usage.concerns(**rule)) {
@@ -231,6 +232,9 @@ impl<'r> Report<'r> {
                 "The command was started again. Restarts: {restarts}, after a failure: {}.",
                 course.crashes.len().min(restarts)
             ));
+        }
+        if course.has_containers && !course.crashes.is_empty() {
+            lines.push(format!("Containers that exited by themselves: {}.", course.crashes.len()));
         }
         let is_unnamed =
             |process: &Process| process.pid.is_none() && process.name.starts_with("127.");

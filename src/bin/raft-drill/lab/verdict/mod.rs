@@ -20,6 +20,10 @@ pub use standard::Standard;
 
 const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
                               endpoints in ETCD_ENDPOINTS";
+const SILENT_CONTAINERS: &str = "the containers sent no request to the lab's cluster: name their \
+     etcd with --etcd-service, or give --leads or --write for a service that needs no etcd";
+const STANDS_ALONE: &str = "The application never called the cluster, so only its probes judge \
+     it, and only its instances had faults.";
 const STARVED: &str =
     "the cluster was available for less than half of the time: is this host too busy?";
 const HELD: &str =
@@ -101,6 +105,10 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let untested = silent.filter_map(|rule| Some((*rule, lack(*rule)?))).collect();
     let lacks = failovers.iter().filter_map(|failover| proof::lack(record, failover));
     notes.splice(..0, lacks.map(|why| format!("Not tested: a failover: {why}.")));
+    notes.extend(record.stands_alone().then(|| STANDS_ALONE.to_owned()));
+    notes.extend(
+        record.final_exit().filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")),
+    );
     Verdict {
         outcome,
         reason,
@@ -137,8 +145,11 @@ fn weigh(
         inconclusive(HELD)
     } else if let Some(why) = &course.failure {
         (Outcome::Failed, Some(why.clone()))
-    } else if record.calls.is_empty() {
-        (Outcome::Failed, Some(SILENT_COMMAND.to_owned()))
+    } else if record.calls.is_empty() && !record.stands_alone() {
+        let why = if course.has_containers { SILENT_CONTAINERS } else { SILENT_COMMAND };
+        (Outcome::Failed, Some(why.to_owned()))
+    } else if let Some(why) = record.final_exit().filter(|_| is_deserted(record)) {
+        (Outcome::Failed, Some(format!("no instance is left: {why}")))
     } else if course.needs_login && !record.calls.iter().any(judge::is_login) {
         inconclusive(NO_LOGIN)
     } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
@@ -161,7 +172,7 @@ fn weigh(
         inconclusive(&why)
     } else if standard.is_blurred(record, judgement) {
         inconclusive(BLURRED)
-    } else if is_idle(record) {
+    } else if !record.stands_alone() && is_idle(record) {
         let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
         inconclusive(if is_trying { UNRECOVERED } else { IDLE })
     } else {
@@ -211,7 +222,13 @@ fn shortfall(record: &Record) -> Option<String> {
     }
     let (played, planned) =
         (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
-    (played < planned).then(|| format!("only {played} of {planned} faults were played"))
+    let cause = record.final_exit().map(|why| format!(", because {why}")).unwrap_or_default();
+    (played < planned).then(|| format!("only {played} of {planned} faults were played{cause}"))
+}
+
+/// Whether all containers have exited for good.
+fn is_deserted(record: &Record) -> bool {
+    record.instances.iter().all(|instance| instance.final_exit.is_some())
 }
 
 /// Whether the application was too idle to be judged. This holds in two cases:

@@ -49,7 +49,7 @@ impl Conduct {
         let full_freezes = || faults_of(Kind::FreezeInstance).filter(|fault| !fault.has_survivors);
         let acting = running.without(&full_freezes().map(time).collect());
         let doubtful = full_freezes().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
-        let cut_off = faults_of(Kind::CutOff).map(time).collect();
+        let cut_off = faults_of(Kind::CutOff).chain(faults_of(Kind::Isolate)).map(time).collect();
         let starting = starts(record, instance).collect();
 
         let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
@@ -81,7 +81,8 @@ pub fn starts(record: &Record, instance: &Instance) -> impl Iterator<Item = Rang
     let is_asked = instance.ready.first_yes(0).is_some_and(|at| at < first_fault);
     let up = move |life: &Life| {
         let ready = instance.ready.first_yes(life.began).filter(|_| is_asked);
-        if is_asked { ready.zip(life.served).map(|(a, b)| a.max(b)) } else { life.served }
+        let joined = record.joined(life);
+        if is_asked { ready.zip(joined).map(|(a, b)| a.max(b)) } else { joined }
     };
     let first = instance.lives.first().filter(|_| record.roster == Roster::Started);
     let usual = first.and_then(|life| Some(up(life)? - life.began)).unwrap_or_default();

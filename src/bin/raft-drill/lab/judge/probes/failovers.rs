@@ -184,8 +184,8 @@ impl Inquiry<'_, '_> {
         let must_be_ready = are_standbys_ready(record, &self.conducts);
         record.numbered().filter(|(id, _)| *id != old).any(|(id, instance)| {
             let conduct = &self.conducts[id.index()];
-            let served = instance.life_at(at).and_then(|life| life.served);
-            served.is_some_and(|served| served <= at)
+            let joined = instance.life_at(at).and_then(|life| record.joined(life));
+            joined.is_some_and(|joined| joined <= at)
                 && was(&conduct.able, at)
                 && (!must_be_ready || was(&conduct.ready, at))
         })

@@ -167,8 +167,8 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let record = self.case.record;
         let Some(fault) = record.faults.last() else { return false };
         let life = fault.instance.and_then(|id| record.instances[id.index()].lives.last());
-        life.is_some_and(|life| match (life.ended, life.served) {
-            (None, Some(served)) => record.end < served.max(fault.to) + REJOINING,
+        life.is_some_and(|life| match (life.ended, record.joined(life)) {
+            (None, Some(joined)) => record.end < joined.max(fault.to) + REJOINING,
             _ => record.end < fault.to + REJOINING,
         })
     }

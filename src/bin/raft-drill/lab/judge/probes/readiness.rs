@@ -156,7 +156,8 @@ impl Inquiry<'_, '_> {
         for (id, instance) in record.numbered().filter(|_| record.roster == Roster::Started) {
             let calm = self.calm(&self.conducts[id.index()]);
             for life in instance.lives.iter().skip(1) {
-                let end = life.served.or(life.ended).map_or(record.end, |at| at.min(record.end));
+                let end =
+                    record.joined(life).or(life.ended).map_or(record.end, |at| at.min(record.end));
                 all.push((id, Gap::new(life.began..end, &calm, self.allowance)));
             }
         }

@@ -2,6 +2,7 @@
 //! accept.
 
 mod calls;
+mod containers;
 mod durability;
 mod failovers;
 mod leases;

@@ -47,7 +47,7 @@ pub fn failover(kind: Kind) -> Record {
         lives: vec![life(0, None)],
         ready: answers(&[(0, Yes)]),
         leads: answers(leads),
-        launch: None,
+        ..Instance::default()
     };
     let instances = vec![instance(&[(0, Yes), (15, No)]), instance(&[(0, No), (16, Yes)])];
     let mut record = Record { instances, roster: Roster::Started, end: END, ..record(kind) };

@@ -56,12 +56,12 @@ fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     let instances = vec![Instance::default(); 2];
     let mut record = Record { instances, roster: Roster::Started, ..Record::default() };
     record.course.asks_ready = true;
-    record.course.asks_leads = true;
     let second = InstanceId::from_index(1);
     let called = vec![Life { began: 0, served: Some(1), ended: None }];
     assert_eq!(awaited(&record, 40_000), Some(Awaited::Ready));
     record.instances[0].ready = answers(&[(0, Yes)]);
     assert_eq!(awaited(&record, 40_000), Some(Awaited::Request));
+    record.course.asks_leads = true;
     record.calls = vec![read(0)];
     record.processes = vec![Process::default()];
     record.instances[0].lives.clone_from(&called);
@@ -72,6 +72,20 @@ fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     record.instances[1].ready = answers(&[(0, No)]);
     assert_eq!(awaited(&record, 40_000), Some(Awaited::AllReady(second)));
     assert_eq!(awaited(&record, 70_000), None, "a standby may never be ready");
+}
+
+#[test]
+fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
+    let instance = Instance { lives: vec![Life::default()], ..Instance::default() };
+    let mut record =
+        Record { instances: vec![instance; 2], roster: Roster::Started, ..Record::default() };
+    record.course.asks_leads = true;
+    assert_eq!(awaited(&record, 40_000), Some(Awaited::Leader));
+    record.instances[1].leads = answers(&[(0, No), (40, Yes)]);
+    assert_eq!(awaited(&record, 49_000), Some(Awaited::LateRequest));
+    assert_eq!(awaited(&record, 51_000), None);
+    record.roster = Roster::Declared;
+    assert_eq!(awaited(&record, 51_000), Some(Awaited::Request), "a call shows that it runs");
 }
 
 #[test]
