@@ -26,7 +26,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use drills::{failover, game_day, probe};
 use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints, variable};
 use shared::cluster::member::Member;
-use shared::verdict::RunError;
+use shared::verdict::{RunError, USAGE};
 use shared::{grpc, output};
 use std::process::ExitCode;
 
@@ -36,8 +36,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The exit code of a wrong command line.
-const USAGE: u8 = 2;
-
 const NOTES: &str = "\
 For benchmarks, each with --help: echo, fill, idle, lease, member, summary, watch, watchers
 Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 inconclusive (this host was too busy)";
@@ -134,8 +132,7 @@ fn configure_tls(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Resu
 fn main() -> ExitCode {
     let matches = Cli::command().get_matches();
     let Cli { command, tls } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let checked = if let Command::Lab(args) = &command { args.check() } else { Ok(()) };
-    if let Err(why) = checked.and_then(|()| configure_tls(&command, tls, &matches)) {
+    if let Err(why) = configure_tls(&command, tls, &matches) {
         output::progress(&format!("raft-drill: {why}"));
         return ExitCode::from(USAGE);
     }

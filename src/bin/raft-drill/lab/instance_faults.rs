@@ -121,8 +121,9 @@ pub struct Strike<'s> {
 }
 
 impl<'s> Strike<'s> {
-    /// Kills or freezes the instance of `fault`, as its kind requires. Cutting an instance off is
-    /// left to the proxy, and stopping or restarting it to the supervisor.
+    /// Kills or freezes the processes of the instance of `fault`, as its kind requires. Cutting an
+    /// instance off is left to the proxy, stopping or restarting it to the supervisor, and a
+    /// container to `compose`.
     ///
     /// `expiring` are the leases of all clients that could expire during `fault`.
     pub fn begin(stage: &'s Stage, fault: &Fault, expiring: &BTreeSet<i64>) -> Option<Self> {

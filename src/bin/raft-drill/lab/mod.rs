@@ -1,6 +1,7 @@
 //! `raft-drill lab`: a cluster behind a proxy, in which to test an application's failover.
 //!
 //! - `setup` starts the cluster's `members` as processes, behind the `proxy`.
+//! - `compose` makes the containers of a compose file the instances, and reaches them by a `relay`.
 //! - `testbed` injects each `fault`, on a request to the `server` or on the schedule of a `run`.
 //!   `outside` notices the faults that the user causes.
 //! - `record` stores probe results and the `ledger` of writes (`application`), traffic (`wire`) and
@@ -9,6 +10,7 @@
 //! - `verdict` decides whether the run passed, and `report` presents the result.
 
 mod application;
+mod compose;
 mod fault;
 mod finding;
 mod instance;
@@ -22,6 +24,7 @@ mod monitor;
 mod outside;
 mod proxy;
 mod record;
+mod relay;
 mod report;
 mod run;
 mod secrets;
@@ -36,6 +39,7 @@ mod verdict;
 mod waiting;
 mod wire;
 
+use crate::shared::verdict::{INCONCLUSIVE, USAGE};
 use crate::shared::{output, runtime};
 use clap::{Arg, Args, Subcommand};
 use raft_node::cli::client::TlsFlags;
@@ -99,22 +103,32 @@ enum Command {
         #[command(flatten)]
         run: Box<run::RunArgs>,
     },
-}
-
-impl LabArgs {
-    /// Rejects invalid combinations of options.
-    pub fn check(&self) -> Result<(), String> {
-        match &self.command {
-            Some(Command::Run { setup, .. }) => setup.application.check(),
-            _ => self.setup.application.check(),
-        }
-    }
+    /// Carry the lab's connections into a container's network, over standard input and output
+    #[command(hide = true)]
+    Relay { ports: Vec<u16> },
 }
 
 pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
+    let refuse = |why: String| {
+        output::progress(&format!("raft-drill: {why}"));
+        ExitCode::from(USAGE)
+    };
+    if let Err(why) = setup.application.check() {
+        return refuse(why);
+    }
     let outcome = match command {
         None => serve(&setup, load).map(|()| Outcome::Passed),
-        Some(Command::Run { setup, run }) => Ok(run.run(&setup)),
+        Some(Command::Run { mut setup, run }) => match run.check(&mut setup) {
+            Ok(checked) => Ok(run.run(&setup, checked.as_ref())),
+            Err(why) => return refuse(why),
+        },
+        Some(Command::Relay { ports }) => {
+            let runtime = runtime::runtime();
+            let served = runtime.block_on(relay::main(&ports));
+            // A read of the standard input would block the runtime's shutdown.
+            runtime.shutdown_background();
+            served.map(|()| Outcome::Passed)
+        }
         Some(Command::Fault { request, lab }) => {
             let body = serde_json::to_string(&request).expect("a request always serializes");
             server::call(&lab.url(), http::Method::POST, body).map(|fault| {
@@ -130,7 +144,7 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
     match outcome {
         Ok(Outcome::Passed) => ExitCode::SUCCESS,
         Ok(Outcome::Failed) => ExitCode::FAILURE,
-        Ok(Outcome::Inconclusive) => ExitCode::from(crate::shared::verdict::INCONCLUSIVE),
+        Ok(Outcome::Inconclusive) => ExitCode::from(INCONCLUSIVE),
         Err(why) => {
             output::progress(&format!("raft-drill: {why}"));
             ExitCode::FAILURE
@@ -144,7 +158,7 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     let (stage, standard) = (setup.stage(Mode::ByHand), setup.application.standard());
     let record = runtime::runtime().block_on(async {
         let interrupted = interruption()?;
-        let lab = setup.start(stage.clone(), Mode::ByHand).await?;
+        let lab = setup.start(stage.clone(), Mode::ByHand, None).await?;
         lab.site.load.figures().running = has_load;
         lab.print_exports();
         output::line(&format!("The lab is ready at {}", lab.url));

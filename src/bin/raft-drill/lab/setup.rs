@@ -1,8 +1,11 @@
 //! The options that `lab` and `lab run` share, and the start of a lab.
 
 use super::application::ApplicationArgs;
-use super::application::command::{Environment, Launcher};
+use super::application::command::{Environment, Launcher, variables};
+use super::application::probe::Probe;
 use super::application::workload::Workload;
+use super::compose::exec::Entrance;
+use super::compose::{self, BALANCER_PORT, Created, LAB_HOST, PAGE_PORT, Project, Target};
 use super::instance::{Instance, InstanceId, Question, Roster};
 use super::load::Load;
 use super::login::{self, Passwords};
@@ -18,6 +21,7 @@ use crate::shared::cluster::processes::{Processes, temporary_directory};
 use crate::shared::output;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
+use futures_util::future::OptionFuture;
 use raft_node::cli::local_path;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -25,9 +29,7 @@ use std::sync::Arc;
 
 /// The default ports: first the lab's web page, then the members' client ports as in the compose
 /// file.
-const USUAL_PORTS: [u16; 6] = [2378, 2379, 22379, 32379, 42379, 52379];
-/// The load balancer's port, which is also the default port of etcd's gateway.
-const BALANCER_PORT: u16 = 23790;
+const USUAL_PORTS: [u16; 6] = [PAGE_PORT, 2379, 22379, 32379, 42379, 52379];
 
 /// The environment variable with the URL of the lab's API.
 pub const URL_VARIABLE: &str = "LAB_URL";
@@ -44,6 +46,7 @@ pub struct Lab {
     /// The page's address.
     pub url: String,
     pub environment: Environment,
+    pub entrance: Option<Arc<Entrance>>,
 }
 
 impl Lab {
@@ -118,12 +121,17 @@ impl Setup {
         if record.roster == Roster::Whole && application.has_probes() {
             record.instances.push(Instance::default());
         }
+        record.course.has_containers = application.has_containers;
         record.course.asks_ready = application.ready.is_some();
         record.course.asks_leads = application.leads.is_some();
         record.course.asks_write = application.write.is_some();
         record.course.asks_read = application.read.is_some();
         drop(record);
         Arc::new(stage)
+    }
+
+    pub fn cluster(&self) -> compose::Cluster {
+        compose::Cluster { size: self.members + usize::from(self.replicas), has_tls: self.tls }
     }
 
     pub fn system(&self) -> System {
@@ -184,10 +192,12 @@ impl Setup {
         }
     }
 
-    fn tls(&self, dir: &Path) -> Result<Tls, String> {
+    fn tls(&self, dir: &Path, project: Option<&Project>) -> Result<Tls, String> {
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter();
         let advertised = self.advertise.iter().map(|host| host.trim_matches(['[', ']']).to_owned());
-        let hosts = hosts.chain([self.listen.to_string()]).chain(advertised).collect();
+        let gateways = project.into_iter().flat_map(|project| project.plan.gateway_hosts());
+        let hosts =
+            hosts.chain([self.listen.to_string()]).chain(advertised).chain(gateways).collect();
         Tls::create(dir, hosts, self.system()).map_err(|why| format!("--tls: {why}"))
     }
 
@@ -222,17 +232,45 @@ impl Setup {
         member.variables.extend(self.variables.iter().cloned());
     }
 
+    /// `--ready`, or else the health check of the containers.
+    fn ready_probe(&self, entrance: Option<&Entrance>) -> Option<Probe> {
+        let has_health_checks = entrance.is_some_and(Entrance::has_health_checks);
+        self.application.ready.clone().or(has_health_checks.then_some(Probe::HealthCheck))
+    }
+
+    /// Creates the containers of `project`, and checks that the probes can run in them.
+    async fn create(
+        &self,
+        stage: &Arc<Stage>,
+        project: &Project<'_>,
+        access: Access<'_>,
+    ) -> Result<Created, String> {
+        let endpoints: Vec<_> =
+            (0..stage.size).filter_map(|at| project.plan.endpoint(at)).collect();
+        let lab_url = format!("http://{LAB_HOST}:{PAGE_PORT}");
+        let all = environment(&lab_url, &endpoints, format!("{LAB_HOST}:{BALANCER_PORT}"), access);
+        let created = project.create(stage, all, self.application.standard().limit).await?;
+        for script in self.application.scripts() {
+            created.entrance.check(script, &variables(InstanceId::FIRST, Some(1)))?;
+        }
+        self.application.check_downtime(self.ready_probe(Some(&created.entrance)).as_ref())?;
+        Ok(created)
+    }
+
     /// Starts the probes and the writes. They get a separate load balancer, which client faults do
     /// not affect.
     fn probe(
         &self,
         stage: &Arc<Stage>,
         routes: Vec<Route>,
+        entrance: Option<Arc<Entrance>>,
         environment: impl FnOnce(&[String], String) -> Environment,
     ) -> Result<Option<Arc<Workload>>, String> {
-        if !self.application.has_probes() {
+        let ready = &self.ready_probe(entrance.as_deref());
+        if !self.application.has_probes() && ready.is_none() {
             return Ok(None);
         }
+        stage.record().course.asks_ready = ready.is_some();
         if stage.record().roster == Roster::Whole {
             stage.record().instances[0].begin_life(stage.now());
         }
@@ -240,8 +278,9 @@ impl Setup {
         let address = self.local(&port).to_string();
         let environment = environment(&vec![address.clone(); stage.size], address);
         tokio::spawn(balancer::serve(port, routes, stage.clone()));
-        let launcher = Arc::new(Launcher { stage: stage.clone(), environment, is_quiet: true });
-        let ApplicationArgs { ready, leads, write, read, .. } = &self.application;
+        let launcher =
+            Arc::new(Launcher { stage: stage.clone(), environment, entrance, is_quiet: true });
+        let ApplicationArgs { leads, write, read, .. } = &self.application;
         for id in (0..stage.record().instances.len()).map(InstanceId::from_index) {
             for (probe, question) in [(ready, Question::Ready), (leads, Question::Leads)] {
                 if let Some(probe) = probe.clone() {
@@ -253,51 +292,57 @@ impl Setup {
         Ok(write.clone().map(|write| Workload::start(launcher, write, read.clone(), limit)))
     }
 
-    pub async fn start(&self, stage: Arc<Stage>, mode: Mode) -> Result<Lab, String> {
+    /// Starts the cluster behind its proxy, and the containers of `project`.
+    pub async fn start(
+        &self,
+        stage: Arc<Stage>,
+        mode: Mode,
+        project: Option<&Project<'_>>,
+    ) -> Result<Lab, String> {
         let (binary, dir) = (self.binary()?, temporary_directory()?);
         let (page, ports, balancer) = self.reserve(&stage, mode)?;
         let listener = page.listen().map_err(|why| format!("{}: {why}", page.address))?;
-        let tls = self.tls.then(|| self.tls(dir.path())).transpose()?;
-        let passwords = self.login.then(Passwords::random);
-        stage.record().course.needs_login = self.login;
-        for password in passwords.iter().flat_map(|both| [&both.user, &both.root]) {
-            stage.record().secrets.add(password);
-        }
+        let tls = self.tls.then(|| self.tls(dir.path(), project)).transpose()?;
+        let passwords = self.passwords(&stage);
+        let access = Access { tls: tls.as_ref(), passwords: passwords.as_ref() };
         let endpoints: Vec<String> = ports.iter().map(|port| self.advertised(port)).collect();
         let lab_url = format!("http://{}", self.advertised(&page));
-        let variables = |endpoints: &[String], balancer: String| {
-            environment(&lab_url, endpoints, balancer, tls.as_ref(), passwords.as_ref())
-        };
+        let variables =
+            |endpoints: &[String], balancer| environment(&lab_url, endpoints, balancer, access);
         let environment = variables(&endpoints, self.advertised(&balancer));
+        let creation = project.map(|project| self.create(&stage, project, access));
+        let created = OptionFuture::from(creation).await.transpose()?;
+        let entrance = created.as_ref().map(|created| created.entrance.clone());
 
         let mut processes = Processes::new(&binary, self.system(), stage.size, dir)?;
         for (member, endpoint) in processes.members.iter_mut().zip(&endpoints) {
-            member.advertise = Some(url(endpoint, tls.as_ref()));
+            let in_project = project.and_then(|project| project.plan.endpoint(member.index));
+            member.advertise = Some(url(in_project.as_ref().unwrap_or(endpoint), tls.as_ref()));
             self.configure(member, &stage, tls.as_ref());
         }
         let members = Members::connect(&stage, processes)?;
-        let acceptor = tls.as_ref().map(|tls| tls.acceptor.clone());
-        let from = Caller::Client(acceptor.clone());
-        let route = |to| Route { from: from.clone(), to, target: members.address(to) };
-        let targets = ports.iter().map(|port| self.local(port).to_string().parse());
-        let targets = targets.collect::<Result<_, _>>()?;
-        for (member, port) in ports.into_iter().enumerate() {
-            tokio::spawn(proxy::serve(port, route(member), stage.clone()));
-        }
-        tokio::spawn(balancer::serve(
-            balancer,
-            (0..stage.size).map(route).collect(),
-            stage.clone(),
-        ));
-        let of_probe = |to| Route { from: Caller::Probe(acceptor.clone()), ..route(to) };
-        let probe_routes = (0..stage.size).map(of_probe).collect();
+        let fronts: Vec<SocketAddr> = ports.iter().map(|port| self.local(port)).collect();
+        let (to_balancer, to_page) = (self.local(&balancer), self.local(&page));
+        let probe_routes = serve_clients(&stage, &members, ports, balancer, tls.as_ref());
         let standard = self.application.standard();
+        let containers = entrance.as_ref().map(|entrance| entrance.containers.clone());
         let testbed =
-            Testbed::start(stage.clone(), members, passwords.clone(), standard.limit).await?;
-        let workload = self.probe(&stage, probe_routes, variables)?;
+            Testbed::start(stage.clone(), members, containers, passwords.clone(), standard.limit);
+        let testbed = testbed.await?;
+        if let Some((project, created)) = project.zip(created.as_ref()) {
+            let address = |target| match target {
+                Target::Member(member) => fronts[member],
+                Target::Balancer => to_balancer,
+                Target::Page => to_page,
+            };
+            project.start(&stage, created, address).await?;
+        }
+        let workload = self.probe(&stage, probe_routes, entrance.clone(), variables)?;
 
         let dialling = tls.map(|tls| tls.dialling()).transpose()?;
         let (host, load) = (self.advertise.clone().unwrap_or_default(), Load::default());
+        let targets = fronts.iter().map(|front| front.to_string().parse());
+        let targets = targets.collect::<Result<_, _>>()?;
         tokio::spawn(load.clone().run(stage, targets, dialling, passwords));
         let has_schedule = matches!(mode, Mode::Run { has_schedule: true, .. });
         if !has_schedule {
@@ -307,8 +352,46 @@ impl Setup {
         let site =
             Site { testbed, workload, load, endpoints, host, has_schedule, standard, application };
         tokio::spawn(axum::serve(listener, site.clone().router()).into_future());
-        Ok(Lab { site, url: format!("{lab_url}/"), environment })
+        Ok(Lab { site, url: format!("{lab_url}/"), environment, entrance })
     }
+
+    /// With `--login`, makes the passwords, which no report may show.
+    fn passwords(&self, stage: &Stage) -> Option<Passwords> {
+        let passwords = self.login.then(Passwords::random)?;
+        let mut record = stage.record();
+        record.course.needs_login = true;
+        record.secrets.add(&passwords.user);
+        record.secrets.add(&passwords.root);
+        Some(passwords)
+    }
+}
+
+/// Starts the proxy on the members' `ports` and on the `balancer`. Returns the routes for probes.
+fn serve_clients(
+    stage: &Arc<Stage>,
+    members: &Members,
+    ports: Vec<Port>,
+    balancer: Port,
+    tls: Option<&Tls>,
+) -> Vec<Route> {
+    let routes = |from: Caller| -> Vec<Route> {
+        let route = |to| Route { from: from.clone(), to, target: members.address(to) };
+        (0..stage.size).map(route).collect()
+    };
+    let acceptor = || tls.map(|tls| tls.acceptor.clone());
+    let of_clients = routes(Caller::Client(acceptor()));
+    for (port, route) in ports.into_iter().zip(&of_clients) {
+        tokio::spawn(proxy::serve(port, route.clone(), stage.clone()));
+    }
+    tokio::spawn(balancer::serve(balancer, of_clients, stage.clone()));
+    routes(Caller::Probe(acceptor()))
+}
+
+/// What a client needs besides an address.
+#[derive(Clone, Copy)]
+struct Access<'a> {
+    tls: Option<&'a Tls>,
+    passwords: Option<&'a Passwords>,
 }
 
 fn url(endpoint: &str, tls: Option<&Tls>) -> String {
@@ -319,8 +402,7 @@ fn environment(
     lab_url: &str,
     endpoints: &[String],
     balancer: String,
-    tls: Option<&Tls>,
-    passwords: Option<&Passwords>,
+    Access { tls, passwords }: Access,
 ) -> Environment {
     let urls: Vec<String> = endpoints.iter().map(|endpoint| url(endpoint, tls)).collect();
     let mut all = vec![

@@ -2,9 +2,17 @@
 
 use super::fault::{self, Fault, Hop, Kind, Ms};
 use super::record::Record;
-use std::sync::{Mutex, MutexGuard};
+use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
+
+/// Output lines longer than this are split.
+const LINE_BYTES_MAX: u64 = 1 << 20;
+/// The maximum number of output lines that the record keeps.
+const LINES_MAX: usize = 200_000;
+const COLUMNS_MAX: usize = 200;
 
 pub struct Stage {
     began: Instant,
@@ -66,7 +74,7 @@ impl Stage {
     /// The delay on `hop` for a connection from `process`, or `None` if a fault blocks it.
     pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
         let cuts_off = |fault: &Fault| {
-            fault.kind == Kind::CutOff
+            fault.kind.cuts_off()
                 && process.is_some_and(|at| self.record().processes[at].instance == fault.instance)
         };
         fault::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
@@ -83,4 +91,41 @@ impl Stage {
         let judging = tokio::task::spawn_blocking(move || judge(&record));
         judging.await.expect("the judge does not panic")
     }
+
+    /// Records each line of the application's output in `pipe` after `label`, and copies the line
+    /// to `echo`.
+    pub fn read_output(
+        self: &Arc<Self>,
+        pipe: PipeReader,
+        label: String,
+        mut echo: Option<impl Write + Send + 'static>,
+    ) -> JoinHandle<()> {
+        let (stage, mut pipe) = (self.clone(), BufReader::new(pipe));
+        std::thread::spawn(move || {
+            let mut line = Vec::new();
+            while matches!(pipe.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line), Ok(1..))
+            {
+                let mut record = stage.record();
+                let text = record.secrets.redact(&String::from_utf8_lossy(&line));
+                if record.output.len() == LINES_MAX {
+                    record.output.pop_front();
+                }
+                record.output.push_back((stage.now(), (label.clone() + &printable(&text)).into()));
+                drop(record);
+                if let Some(echo) = &mut echo {
+                    echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
+                }
+                line.clear();
+            }
+        })
+    }
+}
+
+/// The beginning of `line`, without colours and other control characters.
+pub fn printable(line: &str) -> String {
+    let mut parts = line.trim_end().split("\u{1b}[");
+    let first = parts.next();
+    let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
+    let all = first.into_iter().chain(rest).flat_map(str::chars);
+    all.map(|c| if c.is_control() { ' ' } else { c }).take(COLUMNS_MAX).collect()
 }

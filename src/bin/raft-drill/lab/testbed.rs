@@ -1,5 +1,6 @@
 //! A running cluster, in which faults begin and end.
 
+use super::compose::Containers;
 use super::fault::{DURATIONS, Fault, Kind, Ms, Request, member_name};
 use super::instance_faults::{self, Strike};
 use super::judge;
@@ -46,6 +47,8 @@ const COMPACTION_KEY: &str = "raft-drill/compact";
 pub struct Testbed {
     pub stage: Arc<Stage>,
     members: Members,
+    /// The application's containers, if its instances are containers.
+    containers: Option<Arc<Containers>>,
     links: Vec<Arc<Link>>,
     passwords: Option<Passwords>,
     /// The time that a client may take to recover.
@@ -57,13 +60,14 @@ impl Testbed {
     pub async fn start(
         stage: Arc<Stage>,
         members: Members,
+        containers: Option<Arc<Containers>>,
         passwords: Option<Passwords>,
         limit: Ms,
     ) -> Result<Arc<Self>, String> {
         members.start().await?;
         let links: Vec<_> = (0..stage.size).map(|member| members.link(member)).collect();
         monitor::start(&stage, &links);
-        let testbed = Self { stage, members, links, passwords, limit };
+        let testbed = Self { stage, members, containers, links, passwords, limit };
         testbed.settle().await?;
         if let Some(passwords) = &testbed.passwords {
             testbed.demand_logins(passwords).await?;
@@ -92,6 +96,9 @@ impl Testbed {
     pub fn obstacle(&self, kind: Kind) -> Option<&'static str> {
         if kind == Kind::LoseDisk && self.system() == System::Etcd {
             return Some("an etcd member cannot restart after losing its log");
+        }
+        if kind == Kind::Isolate && self.containers.is_none() {
+            return Some("only a container can be isolated: use `lab run --compose`");
         }
         if kind.hits_instance() {
             return instance_faults::obstacle(kind, self.stage.record().roster);
@@ -300,8 +307,11 @@ impl Testbed {
 
     async fn play(self: Arc<Self>, fault: Fault, begun: oneshot::Sender<Result<(), String>>) {
         let leases = self.expiring_leases(&fault);
-        let beginning = self.begin(&fault).await;
+        let mut beginning = self.begin(&fault).await;
         let strike = Strike::begin(&self.stage, &fault, &leases);
+        if let Some(containers) = self.containers.as_ref().filter(|_| beginning.is_ok()) {
+            beginning = containers.inject(&fault).await;
+        }
         begun.send(beginning.clone()).ok();
         if beginning.is_ok() {
             let healed =
@@ -430,6 +440,9 @@ impl Testbed {
     async fn finish(&self, fault: &Fault, leases: &BTreeSet<i64>) -> Result<String, String> {
         if let Some(how) = fault.kind.of_process() {
             try_join_all(self.members_of(fault).map(|at| self.members.heal(at, how))).await?;
+        }
+        if let Some(containers) = &self.containers {
+            containers.heal(fault).await?;
         }
         match fault.kind {
             Kind::Compact => self.compact().await,

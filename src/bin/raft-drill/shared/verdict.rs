@@ -10,6 +10,8 @@ use std::fmt;
 /// too.
 pub const LAG_OF_AN_ELECTION_MS: f64 = 75.0;
 
+/// The exit code for a wrong command line.
+pub const USAGE: u8 = 2;
 /// The exit code of an inconclusive run: `EX_TEMPFAIL` of sysexits, which means "try again".
 pub const INCONCLUSIVE: u8 = 75;
 

@@ -1,19 +1,20 @@
 //! Runs the user's commands: the application, and the scripts of the probes and of `--verify`.
 
 use super::procfs::{self, TOKEN_VARIABLE};
+use crate::lab::compose::exec::{Entrance, docker_error};
 use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE};
 use crate::lab::ledger::{Number, WRITE_VARIABLE};
-use crate::lab::stage::Stage;
+use crate::lab::stage::{Stage, printable};
 use crate::shared::launch::Process;
 use futures_util::future::try_join;
 use rustix::process::{
     Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
 };
 use std::ffi::OsStr;
-use std::io::{self, BufRead as _, BufReader, PipeReader, Read as _, Write};
+use std::io::{self, PipeReader};
 use std::os::unix::process::CommandExt as _;
 use std::pin::pin;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -26,20 +27,23 @@ const EXIT_WITHIN: Duration = Duration::from_secs(5);
 /// open for ever.
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Output lines longer than this are split.
-const LINE_BYTES_MAX: u64 = 1 << 20;
-/// The maximum number of output lines that the record keeps.
-const LINES_MAX: usize = 200_000;
-const COLUMNS_MAX: usize = 200;
 const CAPTURED_BYTES_MAX: u64 = 16 << 20;
 
 /// The variables that tell the application how to reach the lab.
 pub type Environment = Vec<(&'static str, String)>;
 
+/// The values of `LAB_INSTANCE` and `LAB_NUMBER` for a probe.
+pub fn variables(id: InstanceId, number: Option<Number>) -> Environment {
+    let written = number.map(|number| (WRITE_VARIABLE, number.to_string()));
+    written.into_iter().chain([(NUMBER_VARIABLE, id.number())]).collect()
+}
+
 /// Starts commands with the lab's variables.
 pub struct Launcher {
     pub stage: Arc<Stage>,
     pub environment: Environment,
+    /// If set, the instances are containers, and the probes run inside them.
+    pub entrance: Option<Arc<Entrance>>,
     /// If set, a command's output is only recorded, and not echoed to the terminal.
     pub is_quiet: bool,
 }
@@ -70,37 +74,64 @@ impl Launcher {
             recorded.launch = Some(launch.clone());
             application.role = Role::Instance(id, launch);
         }
+        let label = instance.map(|id| format!("{id}: ")).unwrap_or_default();
         application.readers = vec![
-            self.read(output, io::stdout(), instance),
-            self.read(errors, io::stderr(), instance),
+            self.stage.read_output(output, label.clone(), (!self.is_quiet).then(io::stdout)),
+            self.stage.read_output(errors, label, (!self.is_quiet).then(io::stderr)),
         ];
         Ok(application)
     }
 
-    /// Runs a probe's `script`. Its output is discarded, and its calls are not recorded.
-    pub async fn probe(&self, script: &str, id: InstanceId) -> Result<ExitStatus, String> {
-        let mut command = shell(script, id);
+    /// The command that runs `script` for the instance `id`.
+    pub fn script(
+        &self,
+        script: &str,
+        id: InstanceId,
+        number: Option<Number>,
+    ) -> Result<Command, String> {
+        if let Some(entrance) = &self.entrance {
+            return entrance.script(id, script, &variables(id, number));
+        }
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).envs(variables(id, number));
+        Ok(command)
+    }
+
+    /// Runs a probe's `command`. Its output is discarded, unless docker's errors must be found
+    /// there.
+    pub async fn probe(&self, mut command: Command) -> Result<ExitStatus, String> {
+        if self.entrance.is_some() {
+            return Ok(self.execute(command).await?.status);
+        }
         command.stdout(Stdio::null()).stderr(Stdio::null());
         self.run_aside(command).await
     }
 
-    /// Like [`probe`](Self::probe), but returns the output of a script that succeeds. The error
-    /// quotes the script's last complaint.
+    /// Returns the output of a `script` that succeeds. The error quotes the script's last
+    /// complaint.
     pub async fn capture(
         &self,
         script: &str,
         id: InstanceId,
         number: Option<Number>,
     ) -> Result<Vec<u8>, String> {
+        let command = self.script(script, id, number).map_err(|why| format!("did not run: {why}"));
+        let Output { status, stdout, stderr } = self.execute(command?).await?;
+        let Some(how) = failure(Some(status)) else { return Ok(stdout) };
+        let errors = self.stage.record().secrets.redact(&String::from_utf8_lossy(&stderr));
+        let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
+        Err(how
+            + &complaint.map(|line| format!(" ({})", printable(line.trim()))).unwrap_or_default())
+    }
+
+    async fn execute(&self, mut command: Command) -> Result<Output, String> {
         let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
         let ((from_output, to_output), (from_errors, to_errors)) = (pipe()?, pipe()?);
-        let mut command = shell(script, id);
-        command.envs(number.map(|number| (WRITE_VARIABLE, number.to_string())));
         command.stdout(to_output).stderr(to_errors);
-        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
         let status = {
             let reading =
-                try_join(collect(from_output, &mut output), collect(from_errors, &mut errors));
+                try_join(collect(from_output, &mut stdout), collect(from_errors, &mut stderr));
             let (mut reading, mut running) = (pin!(reading), pin!(self.run_aside(command)));
             tokio::select! {
                 read = &mut reading => {
@@ -113,11 +144,11 @@ impl Launcher {
                 }
             }
         };
-        let Some(how) = failure(Some(status)) else { return Ok(output) };
-        let errors = self.stage.record().secrets.redact(&String::from_utf8_lossy(&errors));
-        let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
-        Err(how
-            + &complaint.map(|line| format!(" ({})", printable(line.trim()))).unwrap_or_default())
+        let output = Output { status, stdout, stderr };
+        match self.entrance.as_ref().and_then(|_| docker_error(&output)) {
+            Some(why) => Err(format!("did not run: {}", printable(&why))),
+            None => Ok(output),
+        }
     }
 
     /// Runs a command whose calls to the cluster are not the application's.
@@ -141,39 +172,6 @@ impl Launcher {
             Err(why) => Err(format!("could not start: {}: {why}", command.get_program().display())),
         }
     }
-
-    fn read(
-        &self,
-        pipe: PipeReader,
-        mut echo: impl Write + Send + 'static,
-        instance: Option<InstanceId>,
-    ) -> JoinHandle<()> {
-        let label = instance.map(|id| format!("{id}: ")).unwrap_or_default();
-        let (stage, is_quiet, mut pipe) = (self.stage.clone(), self.is_quiet, BufReader::new(pipe));
-        std::thread::spawn(move || {
-            let mut line = Vec::new();
-            while matches!(pipe.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line), Ok(1..))
-            {
-                let mut record = stage.record();
-                let text = record.secrets.redact(&String::from_utf8_lossy(&line));
-                if record.output.len() == LINES_MAX {
-                    record.output.pop_front();
-                }
-                record.output.push_back((stage.now(), (label.clone() + &printable(&text)).into()));
-                drop(record);
-                if !is_quiet {
-                    echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
-                }
-                line.clear();
-            }
-        })
-    }
-}
-
-fn shell(script: &str, id: InstanceId) -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-c", script]).env(NUMBER_VARIABLE, id.number());
-    command
 }
 
 /// Reads `pipe` to its end. Too much output is an error, because a cut would look like lost writes.
@@ -185,15 +183,6 @@ async fn collect(pipe: PipeReader, bytes: &mut Vec<u8>) -> Result<(), String> {
         return Err(format!("printed more than {} MiB", CAPTURED_BYTES_MAX >> 20));
     }
     Ok(())
-}
-
-/// The beginning of `line`, without colours and other control characters.
-fn printable(line: &str) -> String {
-    let mut parts = line.trim_end().split("\u{1b}[");
-    let first = parts.next();
-    let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
-    let all = first.into_iter().chain(rest).flat_map(str::chars);
-    all.map(|c| if c.is_control() { ' ' } else { c }).take(COLUMNS_MAX).collect()
 }
 
 enum Role {
@@ -310,7 +299,8 @@ mod tests {
         let stage = Arc::new(Stage::new(3, 0, true));
         stage.record().secrets.add("password");
         let environment = vec![("SECRET", "password".to_owned())];
-        let launcher = Launcher { stage: stage.clone(), environment, is_quiet: true };
+        let launcher =
+            Launcher { stage: stage.clone(), environment, entrance: None, is_quiet: true };
         let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM
             echo "up $SECRET"; while :; do sleep 0.05; done) 2>/dev/null & wait"#;
         let application = launcher.start(&["sh", "-c", script], None).unwrap();

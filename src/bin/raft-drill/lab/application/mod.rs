@@ -57,6 +57,9 @@ pub struct ApplicationArgs {
     /// Findings that never fail the run, because the application intends that behaviour
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
     tolerate: Vec<Rule>,
+    /// Whether the instances are containers, each of which has its own loopback address.
+    #[arg(skip)]
+    pub has_containers: bool,
 }
 
 fn milliseconds(seconds: &str) -> Result<Ms, String> {
@@ -93,16 +96,39 @@ impl ApplicationArgs {
         if self.read.as_ref().is_some_and(Probe::names_number) {
             return Err("--read gets no LAB_NUMBER: let it print all stored numbers".to_owned());
         }
-        if self.downtime_max.is_some() && self.write.is_none() && self.ready.is_none() {
-            return Err("--max-downtime-s has nothing to measure: give --write or --ready".into());
+        if !self.has_containers {
+            self.check_downtime(self.ready.as_ref())?;
         }
-        if self.instances > Some(1) && self.leads.as_ref().is_some_and(Probe::is_one_url) {
+        let is_own = |probe: &Probe| self.has_containers && probe.is_loopback_url();
+        let is_shared = |probe: &Probe| probe.is_one_url() && !is_own(probe);
+        if self.instances > Some(1) && self.leads.as_ref().is_some_and(is_shared) {
+            if self.has_containers {
+                let why =
+                    "--leads has one host for all instances: omit the host, as in :8000/leader";
+                return Err(why.to_owned());
+            }
             return Err(format!(
                 "--leads has one URL for all instances: name the instance in the URL, in single \
                  quotes to prevent expansion: 'http://127.0.0.1:800${NUMBER_VARIABLE}/leader'"
             ));
         }
         Ok(())
+    }
+
+    /// Rejects `--max-downtime-s` unless `--write` or the probe `ready` measures the downtime.
+    pub fn check_downtime(&self, ready: Option<&Probe>) -> Result<(), String> {
+        if self.downtime_max.is_some() && self.write.is_none() && ready.is_none() {
+            return Err("--max-downtime-s has nothing to measure: give --write or --ready".into());
+        }
+        Ok(())
+    }
+
+    /// The scripts among the probes.
+    pub fn scripts(&self) -> impl Iterator<Item = &str> {
+        let probes = [&self.ready, &self.leads, &self.write, &self.read].into_iter().flatten();
+        probes.filter_map(
+            |probe| if let Probe::Script(script) = probe { Some(&**script) } else { None },
+        )
     }
 
     /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
@@ -147,6 +173,21 @@ mod tests {
             assert_eq!(cli.is_ok_and(|cli| cli.application.check().is_ok()), is_valid, "{options}");
         }
         assert_eq!(milliseconds("0.3"), Ok(300));
+    }
+
+    #[test]
+    fn one_url_of_leads_is_refused_unless_each_container_answers_it_itself() {
+        for (url, has_containers, is_valid) in [
+            (":8000/leader", true, true),
+            ("http://127.0.0.1:8000/leader", true, true),
+            ("http://app$LAB_INSTANCE:8000/leader", true, true),
+            ("http://app:8000/leader", true, false),
+            (":8000/leader", false, false),
+        ] {
+            let cli = Cli::try_parse_from(["lab", "--instances=2", "--leads", url]).unwrap();
+            let application = ApplicationArgs { has_containers, ..cli.application };
+            assert_eq!(application.check().is_ok(), is_valid, "{url}, {has_containers}");
+        }
     }
 
     #[test]

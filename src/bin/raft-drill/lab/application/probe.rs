@@ -1,6 +1,7 @@
 //! A command or URL by which the lab asks an instance, and the polling of `--ready` and `--leads`.
 
-use super::command::Launcher;
+use super::command::{Launcher, variables};
+use crate::lab::compose::exec;
 use crate::lab::instance::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Question};
 use crate::lab::ledger::{Number, WRITE_VARIABLE};
 use http::{Method, StatusCode, Uri};
@@ -10,6 +11,8 @@ use raft_node::net::tls::Dialling;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -21,8 +24,14 @@ const ANSWER_WITHIN: Ms = 5000;
 /// unknown duration.
 const FIRST_PASS_WITHIN: Ms = 300_000;
 /// The exit codes that count as "no answer" instead of "no": connection errors of curl (7, 28, 52,
-/// 56), an expired `timeout` (124), and a command that the shell cannot run (126, 127).
-const SILENT_CODES: [i32; 7] = [7, 28, 52, 56, 124, 126, 127];
+/// 56), an expired `timeout` (124), a command that the shell cannot run (126, 127), and SIGKILL
+/// (137).
+const SILENT_CODES: [i32; 8] = [7, 28, 52, 56, 124, 126, 127, 137];
+/// A command in a container runs this many times less often, because each `docker exec` takes about
+/// 50 ms of CPU time.
+const EXEC_COST: u32 = 3;
+/// The host of a URL that names none.
+const OWN_HOST: &str = "localhost";
 
 #[derive(Clone, Debug)]
 pub enum Probe {
@@ -30,14 +39,23 @@ pub enum Probe {
     Url(String),
     /// A shell script, for which exit code 0 means yes.
     Script(String),
+    /// The health check of the instance's container.
+    HealthCheck,
+}
+
+/// `text` as a whole URL, if it is meant as one. `:8000/leader` is short for that port of
+/// [`OWN_HOST`].
+fn as_url(text: &str) -> Option<String> {
+    let scheme = ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme));
+    let rest = &text[scheme.unwrap_or_default().len()..];
+    if rest.strip_prefix(':').is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit())) {
+        return Some(format!("{}{OWN_HOST}{rest}", scheme.unwrap_or("http://")));
+    }
+    scheme.map(|_| text.to_owned())
 }
 
 fn expand(template: &str, id: InstanceId, number: Option<Number>) -> Option<Uri> {
-    let written = number.map(|number| (WRITE_VARIABLE, number.to_string()));
-    let mut text = template.to_owned();
-    for (name, value) in written.into_iter().chain([(NUMBER_VARIABLE, id.number())]) {
-        text = text.replace(&format!("${{{name}}}"), &value).replace(&format!("${name}"), &value);
-    }
+    let text = exec::expand(template, &variables(id, number));
     let url: Uri =
         text.parse().ok().filter(|_| !text.contains(['{', '}']) || text.contains('?'))?;
     let (host, authority) = (url.host()?, url.authority()?.as_str());
@@ -52,18 +70,14 @@ impl std::str::FromStr for Probe {
         if text.trim().is_empty() {
             return Err("the command is empty, and would always succeed".to_owned());
         }
-        if !text.starts_with("http://") && !text.starts_with("https://") {
-            return Ok(Self::Script(text.to_owned()));
-        }
+        let Some(url) = as_url(text) else { return Ok(Self::Script(text.to_owned())) };
         let advice = || {
             format!(
                 "the URL is not valid: write a URL such as \
                  'http://127.0.0.1:800${NUMBER_VARIABLE}/ready'"
             )
         };
-        expand(text, InstanceId::FIRST, Some(1))
-            .map(|_| Self::Url(text.to_owned()))
-            .ok_or_else(advice)
+        expand(&url, InstanceId::FIRST, Some(1)).map(|_| Self::Url(url)).ok_or_else(advice)
     }
 }
 
@@ -74,8 +88,19 @@ impl Probe {
     }
 
     pub fn names_number(&self) -> bool {
-        let (Self::Url(text) | Self::Script(text)) = self;
-        text.contains(WRITE_VARIABLE)
+        matches!(self, Self::Url(text) | Self::Script(text) if text.contains(WRITE_VARIABLE))
+    }
+
+    /// Whether the probe is a URL of the host on which it is asked.
+    pub fn is_loopback_url(&self) -> bool {
+        let url = self.url(InstanceId::FIRST);
+        url.is_some_and(|url| matches!(url.host(), Some(OWN_HOST | "127.0.0.1" | "[::1]")))
+    }
+
+    /// The time from one run of the probe to the next, if that is `usual` for a cheap probe.
+    pub fn interval(&self, launcher: &Launcher, usual: Duration) -> Duration {
+        let is_exec = launcher.entrance.is_some() && !matches!(self, Self::Url(_));
+        if is_exec { EXEC_COST * usual } else { usual }
     }
 
     pub fn is_one_url(&self) -> bool {
@@ -95,11 +120,17 @@ impl Probe {
         let within = Duration::from_millis(within);
         let asking = async {
             match self {
-                Self::Script(script) => launcher.probe(script, id).await.map(of_exit),
+                Self::Script(script) => {
+                    launcher.probe(launcher.script(script, id, None)?).await.map(of_exit)
+                }
+                Self::HealthCheck => {
+                    let entrance = launcher.entrance.as_ref().ok_or("there is no container")?;
+                    launcher.probe(entrance.health_check(id)?).await.map(of_exit)
+                }
                 Self::Url(_) => {
                     let url = self.url(id).ok_or(format!("the URL of {id} is not valid"))?;
-                    let Destination { dialer, address, path } = Destination::of(&url)?;
-                    let status = dialer.status(&address, &path, within).await;
+                    let to = Destination::of(&url, launcher, id).await?;
+                    let status = to.dialer.status(&to.address, &to.path, within).await;
                     status.map(of_status).map_err(|error| describe(&error))
                 }
             }
@@ -126,11 +157,14 @@ impl Probe {
             let template = match self {
                 Self::Script(script) => return launcher.capture(script, id, number).await,
                 Self::Url(template) => template,
+                Self::HealthCheck => return Err("is a health check".to_owned()),
             };
             let url = expand(template, id, number).ok_or("has no valid URL")?;
-            let Destination { dialer, address, path } = Destination::of(&url)?;
+            let to = Destination::of(&url, launcher, id).await;
+            let to = to.map_err(|why| format!("gave no answer: {why}"))?;
             let body = number.map(|number| number.to_string()).unwrap_or_default();
-            let response = dialer.fetch(&address, (method, &path, body.into()), within).await;
+            let response =
+                to.dialer.fetch(&to.address, (method, &to.path, body.into()), within).await;
             let response = response.map_err(|why| format!("gave no answer: {}", describe(&why)))?;
             match of_status(response.status()) {
                 (Answer::Yes, _) => Ok(response.into_body().into()),
@@ -148,7 +182,7 @@ impl Probe {
         while stage.record().end == 0 {
             let usual = stage.record().instances[id.index()].answers(question).usual_time;
             let within = usual.map_or(first_time, |usual| ANSWER_WITHIN + 2 * usual);
-            let (asked, next) = (stage.now(), Instant::now() + INTERVAL);
+            let (asked, next) = (stage.now(), Instant::now() + self.interval(&launcher, INTERVAL));
             let (answer, wording) = self.ask(&launcher, id, within).await;
             stage.record().add_answer(id, question, asked..stage.now(), answer, wording);
             sleep_until(next.max(Instant::now() + PAUSE_MIN)).await;
@@ -181,21 +215,33 @@ struct Destination {
     dialer: Dialer,
     address: HostPort,
     path: String,
+    /// The task that carries the connection to `address` into a container.
+    _forwarder: JoinSet<()>,
 }
 
 impl Destination {
-    fn of(url: &Uri) -> Result<Self, String> {
+    /// The URL of a container is dialled from within that container's network.
+    async fn of(url: &Uri, launcher: &Launcher, id: InstanceId) -> Result<Self, String> {
         let (dialer, port) = match url.scheme_str() {
             // Skip verification, because an application under test usually has a self-signed
             // certificate.
             Some("https") => (Dialer::secured(Dialling::unverified()), 443),
             _ => (Dialer::plain(), 80),
         };
-        let address =
-            format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
+        let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
+        let (mut address, mut forwarder) = (format!("{host}:{port}"), JoinSet::new());
+        if let Some(entrance) = &launcher.entrance {
+            let pipe = entrance.containers.dial(id, host.trim_matches(['[', ']']), port).await?;
+            let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|why| why.to_string())?;
+            address = listener.local_addr().map_err(|why| why.to_string())?.to_string();
+            // The splice outlives the request, so that the instance sees a close and not a reset.
+            forwarder.spawn(async move {
+                drop(listener.accept().await.map(|(stream, _)| tokio::spawn(pipe.splice(stream))));
+            });
+        }
         let address = address.parse().map_err(|_| format!("{address} is not a valid address"))?;
         let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
-        Ok(Self { dialer, address, path: format!("{}{query}", url.path()) })
+        Ok(Self { dialer, address, path: format!("{}{query}", url.path()), _forwarder: forwarder })
     }
 }
 
@@ -205,13 +251,17 @@ mod tests {
     use super::*;
     use crate::lab::stage::Stage;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
 
     const WITHIN: Ms = 60_000;
 
     fn launcher() -> Launcher {
         let environment = vec![("ETCD_ENDPOINTS", "here".to_owned())];
-        Launcher { stage: Stage::new(3, 0, true).into(), environment, is_quiet: true }
+        Launcher {
+            stage: Stage::new(3, 0, true).into(),
+            environment,
+            entrance: None,
+            is_quiet: true,
+        }
     }
 
     #[tokio::test]
@@ -288,6 +338,21 @@ mod tests {
         assert_eq!(long.map(|output| output.len()), Ok(1_000_000));
         let endless = launcher.capture("yes 1", InstanceId::FIRST, None).await;
         assert_eq!(endless, Err("printed more than 16 MiB".to_owned()));
+    }
+
+    #[test]
+    fn url_without_a_host_names_the_instances_own_host() {
+        for (text, expected) in [
+            (":8000/leader", Some("http://localhost:8000/leader")),
+            (":8000", Some("http://localhost:8000")),
+            ("https://:8443/", Some("https://localhost:8443/")),
+            ("http://app:1/", Some("http://app:1/")),
+            (": a command", None),
+            ("/leader", None),
+        ] {
+            assert_eq!(as_url(text).as_deref(), expected);
+        }
+        assert!(":80000/leader".parse::<Probe>().is_err());
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl Workload {
         let stage = &self.launcher.stage;
         while stage.record().end == 0 && stage.record().admits(size_of::<Entry>()) {
             drop(self.gate.read().await);
-            let next = Instant::now() + INTERVAL;
+            let next = Instant::now() + self.write.interval(&self.launcher, INTERVAL);
             let index = stage.record().ledger.send(id, stage.now());
             timeout(OVERTAKE_AFTER, tokio::spawn(self.clone().write(index))).await.ok();
             sleep_until(next).await;
@@ -159,7 +159,7 @@ mod tests {
         let stage = Arc::new(Stage::new(3, 0, true));
         stage.record().instances = vec![Instance::default()];
         let environment = vec![("DIR", dir.path().display().to_string())];
-        let launcher = Arc::new(Launcher { stage, environment, is_quiet: true });
+        let launcher = Arc::new(Launcher { stage, environment, entrance: None, is_quiet: true });
         let script = |text: &str| format!("cd $DIR; {text}").parse().unwrap();
         Workload::start(launcher, script(write), Some(script(read)), limit)
     }

@@ -78,6 +78,9 @@ impl Candidates {
 /// for the lab itself, a probe, or a caller that has already disconnected.
 pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
+    if let Some(process) = stage.record().origins.get(&peer) {
+        return Some(*process);
+    }
     let found = if peer.ip().is_loopback() || peer.ip() == local.ip() {
         let candidates = Candidates::new(&stage.record());
         tokio::task::spawn_blocking(move || candidates.search(peer, local)).await.ok().flatten()
@@ -99,15 +102,8 @@ pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opti
         instance = instance_at(&stage.hosts, peer.ip()).await;
     }
     let mut record = stage.record();
-    record.processes.iter().rposition(is_same).or_else(|| {
-        let (began, connections) = (stage.now(), vec![0; stage.size]);
-        record.admits(2 * size_of::<Process>()).then(|| {
-            let fresh =
-                Process { name, program, pid, instance, began, connections, ..Process::default() };
-            record.processes.push(fresh);
-            record.processes.len() - 1
-        })
-    })
+    let fresh = Process { name: name.clone(), program, pid, instance, ..Process::default() };
+    record.processes.iter().rposition(is_same).or_else(|| record.add_process(fresh, stage.now()))
 }
 
 /// The instance whose host has the address `ip`. The names are resolved concurrently, because the

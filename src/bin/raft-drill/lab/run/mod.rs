@@ -9,7 +9,8 @@ mod start;
 mod supervisor;
 
 use super::application::command::{Application, Launcher};
-use super::fault::Request;
+use super::compose::{Checked, ComposeArgs};
+use super::fault::Kind;
 use super::instance::InstanceId;
 use super::record::Record;
 use super::report::Report;
@@ -20,7 +21,7 @@ use super::verdict::{self, Outcome, Verdict};
 use super::waiting::interruption;
 use crate::shared::cluster::member::System;
 use crate::shared::{output, runtime};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use ending::Ending;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -29,7 +30,8 @@ use player::Player;
 use raft_node::cli::local_path;
 use schedule::{Origin, Scenario, Step};
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 use supervisor::Supervisor;
@@ -37,10 +39,15 @@ use tokio::time::{sleep, timeout};
 
 /// The timeout for `--verify`, which may have to compile first.
 const VERIFY_WITHIN: Duration = Duration::from_mins(5);
+/// If containers do not come up, the lab prints this many of their last lines.
+const LAST_LINES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
+#[command(group = ArgGroup::new("application").args(["command", "compose"]))]
 pub struct RunArgs {
+    #[command(flatten)]
+    compose: ComposeArgs,
     /// usual, all, members, network, clients, protocol, instances, or FAULT with an optional
     /// :TARGET and :DURATION, as in kill:node1:30s; or several, with commas. With none, you or the
     /// command cause the faults
@@ -59,7 +66,7 @@ pub struct RunArgs {
     #[arg(long)]
     restart: bool,
     /// After a failure, find the fewest faults that repeat each finding, by further runs
-    #[arg(long, requires = "command")]
+    #[arg(long, requires = "application")]
     reduce: bool,
     /// Where report.html, junit.xml and verdict.json are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
@@ -70,48 +77,69 @@ pub struct RunArgs {
     manual: Option<String>,
     /// The application, with its arguments. Without a command, the lab waits for clients at the
     /// address of --listen
-    #[arg(required_unless_present = "listen", last = true)]
+    #[arg(required_unless_present_any = ["listen", "compose"], last = true)]
     command: Vec<OsString>,
 }
 
 impl RunArgs {
+    /// Rejects wrong options, and a project that the lab cannot run. With `--compose`, returns the
+    /// project's plan, and enters its instances into `setup`.
+    pub fn check(&self, setup: &mut Setup) -> Result<Option<Checked>, String> {
+        let checked = self.compose.check(setup.cluster(), self.restart)?;
+        if let Some(Checked { plan, .. }) = &checked {
+            setup.application.instances = Some(plan.instances.len());
+            setup.application.has_containers = true;
+        }
+        setup.application.check().map(|()| checked)
+    }
+
     /// Prints the verdict, and writes the reports.
-    pub fn run(&self, setup: &Setup) -> Outcome {
+    pub fn run(&self, setup: &Setup, compose: Option<&Checked>) -> Outcome {
         let unwritable = |why| {
             let folder = self.report.display();
             output::progress(&format!("raft-drill: cannot write to --report {folder}: {why}"));
             Outcome::Inconclusive
         };
+        let is_new = !self.report.exists();
         if let Err(why) = std::fs::create_dir_all(&self.report) {
             return unwritable(why);
+        } else if is_new {
+            give_to_folders_owner(&self.report);
         }
-        let record = &self.record(setup, &self.scenario, false);
+        let record = &self.record(setup, compose, &self.scenario, false);
         let verdict = &verdict::decide(record, &setup.application.standard());
-        let words =
-            self.command.iter().map(|word| word.to_string_lossy().replace(char::is_control, " "));
-        let command = words.collect::<Vec<_>>().join(" ");
+        let words = self.command.iter().map(|word| word.to_string_lossy().into_owned());
+        let words: Vec<_> = words.chain(self.compose.subject()).collect();
+        let command = words.join(" ").replace(char::is_control, " ");
         let command = if command.is_empty() { "Your application".to_owned() } else { command };
         let on = if setup.system() == System::Etcd { ", on etcd" } else { "" };
         let title = format!("{command}: scenario {}, seed {}{on}", self.scenario.name, self.seed);
-        let repeats = self.repeats(setup, record, verdict);
+        let repeats = self.repeats(setup, compose, record, verdict);
         let report = Report { record, verdict, title, manual: self.manual.as_deref(), repeats };
         report.print();
         for (name, text) in report.files() {
             if let Err(why) = std::fs::write(self.report.join(name), text) {
                 return unwritable(why);
             }
+            give_to_folders_owner(&self.report.join(name));
         }
         output::progress(&format!("The reports are in {}", self.report.display()));
         verdict.outcome
     }
 
-    fn repeats(&self, setup: &Setup, record: &Record, verdict: &Verdict) -> Vec<(String, String)> {
+    fn repeats(
+        &self,
+        setup: &Setup,
+        compose: Option<&Checked>,
+        record: &Record,
+        verdict: &Verdict,
+    ) -> Vec<(String, String)> {
         if !self.reduce || verdict.outcome != Outcome::Failed {
             return reduce::suggestions(record, verdict, &shell::own_words());
         }
         reduce::search(record, verdict, &shell::own_words(), |scenario| {
             output::progress(&format!("--reduce tries {}", scenario.name));
-            let record = self.record(setup, scenario, true);
+            let record = self.record(setup, compose, scenario, true);
             let charges = verdict::decide(&record, &setup.application.standard()).charges;
             let failures = charges.iter().filter_map(reduce::failure).collect();
             (!record.course.is_interrupted).then_some(failures)
@@ -119,16 +147,25 @@ impl RunArgs {
     }
 
     /// Plays `scenario` in a lab of its own.
-    fn record(&self, setup: &Setup, scenario: &Scenario, is_quiet: bool) -> Record {
-        let (has_command, has_schedule) = (!self.command.is_empty(), !scenario.steps.is_empty());
-        let mode = Mode::Run { has_command, has_schedule };
-        let stage = setup.stage(mode);
+    fn record(
+        &self,
+        setup: &Setup,
+        compose: Option<&Checked>,
+        scenario: &Scenario,
+        is_quiet: bool,
+    ) -> Record {
+        let has_command = !self.command.is_empty() || compose.is_some();
+        let mode = Mode::Run { has_command, has_schedule: !scenario.steps.is_empty() };
+        let (stage, project) = (setup.stage(mode), compose.map(Checked::project));
+        if let Some(project) = project.as_ref().filter(|_| !is_quiet) {
+            output::progress(&format!("The lab builds and starts the project {}", project.name));
+        }
         // Dropping the runtime stops the members and closes the connections, which adds their open
         // calls to the record.
         let ending = runtime::runtime().block_on(async {
             let mut interrupted = pin!(interruption()?);
             let lab = tokio::select! {
-                lab = setup.start(stage.clone(), mode) => lab?,
+                lab = setup.start(stage.clone(), mode, project.as_ref()) => lab?,
                 () = &mut interrupted => return Ok(Ending::Interrupted),
             };
             if !has_command {
@@ -141,7 +178,12 @@ impl RunArgs {
         });
         let mut record = std::mem::take(&mut *stage.record());
         record.close(stage.now());
+        if project.is_some() && record.faults.is_empty() && !is_quiet {
+            let last = record.output.iter().skip(record.output.len().saturating_sub(LAST_LINES));
+            last.for_each(|(_, line)| output::progress(&format!("| {line}")));
+        }
         let course = &mut record.course;
+        course.notes.extend(compose.iter().flat_map(|checked| checked.plan.notes.clone()));
         match ending.unwrap_or_else(Ending::Obstacle) {
             Ending::Played if self.verify.is_some() => course.notes.push("--verify passed.".into()),
             Ending::Played | Ending::CutShort => {}
@@ -158,7 +200,7 @@ impl RunArgs {
     /// Runs the command until the schedule ends, it fails, or the lab is `interrupted`.
     async fn supervise(
         &self,
-        Lab { site, environment, .. }: Lab,
+        Lab { site, environment, entrance, .. }: Lab,
         scenario: &Scenario,
         is_quiet: bool,
         interrupted: impl Future<Output = ()>,
@@ -167,13 +209,11 @@ impl RunArgs {
         let stage = &testbed.stage;
         let limit = site.standard.limit;
         let has_schedule = site.has_schedule;
-        let steps = match playable(testbed, scenario) {
-            Ok(steps) => steps,
-            Err(why) => return Ending::Obstacle(why),
-        };
+        if let Err(why) = playable(testbed, scenario) {
+            return Ending::Obstacle(why);
+        }
         stage.record().course.changes_watched = self.change_watched;
-        let schedule = schedule::plan(&steps, scenario.is_ordered, self.seed, limit);
-        let launcher = &Launcher { stage: stage.clone(), environment, is_quiet };
+        let launcher = &Launcher { stage: stage.clone(), environment, entrance, is_quiet };
         let (command, restarts_failures) = (&self.command[..], self.restart);
         let supervisor = Supervisor { launcher, command, restarts_failures, has_schedule, limit };
         let count = if command.is_empty() { 0 } else { stage.record().instances.len().max(1) };
@@ -185,7 +225,7 @@ impl RunArgs {
         let mut ending = tokio::select! {
             biased;
             Some(exit) = exits.next() => exit,
-            ending = play(player, &schedule), if has_schedule => ending,
+            ending = play(player, scenario, self.seed), if has_schedule => ending,
             never = changer::run(testbed), if self.change_watched => match never {},
             () = until(|| stage.record().blind_spot.is_some()) => Ending::CutShort,
             () = &mut interrupted => if has_schedule {
@@ -218,17 +258,31 @@ impl RunArgs {
     }
 }
 
+/// Gives `path` to the owner of its folder, if the lab may. In a container the lab runs as root,
+/// and the user could otherwise not remove the reports.
+fn give_to_folders_owner(path: &Path) {
+    let folder = std::path::absolute(path).and_then(|path| path.with_file_name("").metadata());
+    folder.and_then(|folder| lchown(path, Some(folder.uid()), Some(folder.gid()))).ok();
+}
+
 /// The steps of `scenario` that this lab can play. The other steps are recorded as omitted, unless
-/// they only came with a group, and aim at logins or instances that the application does not have.
+/// they only came with a group, and aim at what the application does not have: logins, instances,
+/// containers, or calls to the cluster.
 fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String> {
     let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
+    let stands_alone = testbed.stage.record().stands_alone();
     let (mut steps, mut omitted, mut first_obstacle) = (Vec::new(), Vec::new(), None);
     for step in scenario.steps_for(instances) {
         let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
-        let lack = lacks_standby.then_some("a fault that targets a standby needs two instances");
-        let obstacle = testbed.obstacle(step.kind).or(lack);
+        let lacks_caller = stands_alone && step.kind.needs_caller();
+        let obstacle = (testbed.obstacle(step.kind))
+            .or(lacks_standby.then_some("a fault that targets a standby needs two instances"))
+            .or(lacks_caller.then_some("the application never called the cluster"));
         first_obstacle = first_obstacle.or(obstacle);
-        let is_unused = step.kind.ends_tokens() || step.kind.hits_instance() && instances < 2;
+        let is_unused = step.kind.ends_tokens()
+            || step.kind.hits_instance() && instances < 2
+            || step.kind == Kind::Isolate
+            || lacks_caller;
         match obstacle {
             Some(_) if is_unused && step.origin != Origin::Named => {}
             Some(why) if omitted.contains(&(step.kind, why)) => {}
@@ -246,11 +300,15 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
     Ok(steps)
 }
 
-async fn play(player: Player<'_>, schedule: &[Request]) -> Ending {
-    if let Err(ending) = start::wait(&player.testbed.stage, player.is_quiet).await {
-        return ending;
-    }
-    player.play(schedule).await.map_or_else(Ending::Obstacle, |()| Ending::Played)
+/// Plans the faults only once the application is up, because its start shows whether it calls the
+/// cluster.
+async fn play(player: Player<'_>, scenario: &Scenario, seed: u64) -> Ending {
+    let course = async {
+        start::wait(&player.testbed.stage, player.is_quiet).await?;
+        let steps = playable(player.testbed, scenario).map_err(Ending::Obstacle)?;
+        player.play(&schedule::plan(&steps, scenario.is_ordered, seed, player.limit)).await
+    };
+    course.await.err().unwrap_or(Ending::Played)
 }
 
 async fn until(mut holds: impl FnMut() -> bool) {
@@ -259,8 +317,19 @@ async fn until(mut holds: impl FnMut() -> bool) {
     }
 }
 
+/// Runs `--verify`. If the instances are containers, it runs in the leader's container.
 async fn verify(script: &str, launcher: &Launcher) -> Ending {
-    let shell = async { launcher.start(&["sh", "-c", script], None)?.outcome().await };
+    let shell = async {
+        if launcher.entrance.is_none() {
+            return launcher.start(&["sh", "-c", script], None)?.outcome().await;
+        }
+        let id = {
+            let record = launcher.stage.record();
+            let running = record.numbered().find(|(_, instance)| instance.is_running());
+            record.leaders(record.end).first().copied().or(running.map(|(id, _)| id))
+        };
+        launcher.capture(script, id.unwrap_or(InstanceId::FIRST), None).await.map(drop)
+    };
     match timeout(VERIFY_WITHIN, shell).await {
         Ok(Ok(())) => Ending::Played,
         Ok(Err(how)) => Ending::Failure(format!("--verify {how}")),

@@ -1,9 +1,12 @@
 //! Injects the faults of a schedule, and waits after each for the application to recover.
 
+use super::ending::Ending;
 use super::schedule::REST;
 use crate::lab::application::workload::Workload;
 use crate::lab::fault::{Ms, Request};
+use crate::lab::instance::{Instance, InstanceId, Life};
 use crate::lab::judge::recovery;
+use crate::lab::record::Record;
 use crate::lab::testbed::Testbed;
 use crate::lab::waiting;
 use crate::shared::output;
@@ -15,6 +18,12 @@ use tokio::time::sleep;
 const ATTEMPTS: usize = 3;
 /// The pause between attempts, which is longer than the restart delay of a failed instance.
 const RETRY_AFTER: Duration = Duration::from_millis(1100);
+/// A container that has crashed must be back within this time. Docker waits up to a minute before a
+/// restart.
+const RETURN_WITHIN: Ms = 90_000;
+/// A container is back once it has run for this long.
+const STABLE_AFTER: Ms = 3000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Player<'p> {
     pub testbed: &'p Arc<Testbed>,
@@ -25,14 +34,18 @@ pub struct Player<'p> {
 }
 
 impl Player<'_> {
-    /// Plays all faults of `schedule`. An error means that the lab failed, not the application.
-    pub async fn play(&self, schedule: &[Request]) -> Result<(), String> {
+    /// Plays all faults of `schedule`.
+    pub async fn play(&self, schedule: &[Request]) -> Result<(), Ending> {
         let (stage, limit) = (&self.testbed.stage, self.limit);
         for (index, request) in schedule.iter().enumerate() {
-            self.inject(request, schedule.len()).await?;
-            self.testbed.settle().await?;
+            if !has_target(&stage.record(), request) {
+                continue;
+            }
+            self.inject(request, schedule.len()).await.map_err(Ending::Obstacle)?;
+            self.testbed.settle().await.map_err(Ending::Obstacle)?;
             sleep(Duration::from_millis(REST)).await;
-            waiting::for_recovery(stage, limit).await?;
+            self.await_restarts().await?;
+            waiting::for_recovery(stage, limit).await.map_err(Ending::Obstacle)?;
             if index + 1 < schedule.len() {
                 let harm = stage.review(move |record| recovery::harm(record, limit)).await;
                 stage.record().course.findings.extend(harm);
@@ -42,7 +55,25 @@ impl Player<'_> {
                 }
             }
         }
-        waiting::for_verdict(stage, limit).await
+        waiting::for_verdict(stage, limit).await.map_err(Ending::Obstacle)?;
+        self.await_restarts().await
+    }
+
+    /// Waits until docker has restarted each container that has crashed. A container that still
+    /// crashes without any fault fails the run.
+    async fn await_restarts(&self) -> Result<(), Ending> {
+        let stage = &self.testbed.stage;
+        let began = stage.now();
+        loop {
+            let Some((id, crashed)) = restarting(&stage.record(), stage.now()) else {
+                return Ok(());
+            };
+            if stage.now() > began + RETURN_WITHIN {
+                let why = format!("{id} kept exiting for {} s after a fault", RETURN_WITHIN / 1000);
+                return if crashed > began { Err(Ending::Failure(why)) } else { Ok(()) };
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Plays one fault to its end.
@@ -68,5 +99,58 @@ impl Player<'_> {
             sleep(RETRY_AFTER).await;
         }
         Err(format!("the fault {} could not begin: {refusal}", request.kind.name()))
+    }
+}
+
+/// A container that is not yet back from a crash, with the time of that crash.
+fn restarting(record: &Record, now: Ms) -> Option<(InstanceId, Ms)> {
+    let is_stable = |life: &Life| life.ended.is_none() && life.began + STABLE_AFTER <= now;
+    let is_away = |instance: &Instance| {
+        instance.final_exit.is_none() && !instance.lives.last().is_some_and(is_stable)
+    };
+    let mut away = record.numbered().filter(|(_, instance)| is_away(instance));
+    away.find_map(|(id, instance)| Some((id, instance.crashed?)))
+}
+
+/// Whether `request` can still test something, although containers may have exited for good.
+fn has_target(record: &Record, request: &Request) -> bool {
+    let gone = record.numbered().filter(|(_, instance)| instance.final_exit.is_some());
+    let gone: Vec<InstanceId> = gone.map(|(id, _)| id).collect();
+    let named = request.target.as_deref().and_then(InstanceId::parse);
+    let needed = if request.kind.hits_instance() { 2 } else { 1 };
+    let has_enough = record.instances.len() - gone.len() >= needed;
+    gone.is_empty() || has_enough && named.is_none_or(|id| !gone.contains(&id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::run::schedule::{Scenario, plan};
+
+    #[test]
+    fn fault_is_skipped_once_too_few_containers_are_left() {
+        let scenario: Scenario = "kill,kill-instance,cut-off:1".parse().unwrap();
+        let requests = plan(&scenario.steps, true, 1, 11_000);
+        let mut record = Record { instances: vec![Instance::default(); 3], ..Record::default() };
+        let rows = [[true; 3], [true, true, false], [true, false, false], [false; 3]];
+        for (gone, expected) in rows.into_iter().enumerate() {
+            for instance in &mut record.instances[..gone] {
+                instance.final_exit = Some(1);
+            }
+            let found: Vec<_> = requests.iter().map(|fault| has_target(&record, fault)).collect();
+            assert_eq!(found, expected);
+        }
+    }
+
+    #[test]
+    fn crashed_container_is_awaited_until_it_has_run_for_a_while() {
+        let mut record = Record { instances: vec![Instance::default()], ..Record::default() };
+        assert_eq!(restarting(&record, 0), None, "it has not crashed");
+        record.instances[0].crashed = Some(5);
+        assert_eq!(restarting(&record, 60_000), Some((InstanceId::FIRST, 5)));
+        record.instances[0].final_exit = Some(1);
+        assert_eq!(restarting(&record, 60_000), None, "docker will not restart it");
+        record.instances[0].begin_life(60_000);
+        assert!(restarting(&record, 62_999).is_some() && restarting(&record, 63_000).is_none());
     }
 }

@@ -257,7 +257,7 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
             Kind::ColdStart => Phase::ColdStart,
             _ if target.as_deref() == Some("standby") => Phase::Standby,
             Kind::CutOff => Phase::LeaderCutOff,
-            Kind::StopInstance => Phase::Late,
+            Kind::StopInstance | Kind::Isolate => Phase::Late,
             Kind::KillInstance | Kind::FreezeInstance => {
                 let is_first = (*kind == Kind::KillInstance) == (seed % 2 == 1);
                 if is_first { Phase::FirstTakeover } else { Phase::LastTakeover }
@@ -352,7 +352,7 @@ mod tests {
             kinds.filter(|kind| !kind.ends_tokens()).map(Kind::name).collect::<Vec<_>>().join(" ")
         };
         let short = "kill outage lose-reply compact kill-instance freeze-instance cut-off \
-                     stop-instance cut-off";
+                     stop-instance isolate cut-off";
         assert_eq!(kinds("usual", 2), short);
         assert_eq!(kinds("usual,silent", 2), format!("{short} silent"));
         assert!(kinds("usual", 1).contains("silent") && kinds("all", 2).contains("silent"));
@@ -396,7 +396,7 @@ mod tests {
     fn scenario_parser_accepts_valid_steps_and_rejects_invalid_ones() {
         let count = |name: &str| name.parse::<Scenario>().map(|scenario| scenario.steps.len()).ok();
         let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
-        assert_eq!(names.map(count), [3, 2, 6, 1, 9].map(Some));
+        assert_eq!(names.map(count), [3, 2, 6, 1, 10].map(Some));
         assert_eq!(count("none"), Some(0));
         let wrong = "kill,all-of-it  kill: kill:all outage:node1 usual:leader usual:5s none,kill \
                      kill:30 kill:5ms kill:61m kill:5s:node1 kill:standby cut-off:node1 cut-off:0";

@@ -13,6 +13,8 @@ use tokio::time::sleep;
 const START_WITHIN: Ms = 300_000;
 /// The timeout for the first acknowledgement of an application that is otherwise up.
 const ACKNOWLEDGEMENT_WITHIN: Ms = 60_000;
+/// The timeout for the first request of containers, which are built by then.
+const REQUEST_WITHIN: Ms = 90_000;
 const NOTED_AFTER: Ms = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,7 +25,8 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
     loop {
         sleep(POLL_INTERVAL).await;
         let (now, record) = (stage.now(), stage.record());
-        if let Some(why) = record.ledger.audits.first().and_then(|audit| audit.failure.as_ref()) {
+        let unread = record.ledger.audits.first().and_then(|audit| audit.failure.clone());
+        if let Some(why) = unread.or_else(|| record.final_exit()) {
             return Err(Ending::Obstacle(format!("before the first fault, {why}")));
         }
         let Some(awaited) = warm_up::awaited(&record, now) else { return Ok(()) };
@@ -34,7 +37,8 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
             output::progress(&format!("The faults wait for {}", awaited.describe(&record)));
             is_noted = true;
         }
-        let waited = now - if awaited == Awaited::Acknowledgement { since } else { began };
+        let has_own_timeout = matches!(awaited, Awaited::Acknowledgement | Awaited::Request);
+        let waited = now - if has_own_timeout { since } else { began };
         if let Some(ending) = time_out(&record, awaited, waited) {
             return Err(ending);
         }
@@ -46,7 +50,10 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
 fn time_out(record: &Record, awaited: Awaited, waited: Ms) -> Option<Ending> {
     let timeout = match awaited {
         Awaited::Acknowledgement => ACKNOWLEDGEMENT_WITHIN,
-        Awaited::AllReady(_) | Awaited::Audit | Awaited::SteadyTraffic => return None,
+        Awaited::Request if record.course.has_containers => REQUEST_WITHIN,
+        Awaited::AllReady(_) | Awaited::Audit | Awaited::SteadyTraffic | Awaited::LateRequest => {
+            return None;
+        }
         Awaited::Ready | Awaited::Request | Awaited::Instance(_) | Awaited::Leader => START_WITHIN,
     };
     (waited >= timeout).then(|| {
@@ -63,6 +70,14 @@ fn time_out(record: &Record, awaited: Awaited, waited: Ms) -> Option<Ending> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn containers_have_less_time_for_their_first_request() {
+        let mut record = Record::default();
+        record.course.has_containers = true;
+        assert_eq!(time_out(&record, Awaited::Request, REQUEST_WITHIN - 1), None);
+        assert_eq!(time_out(&record, Awaited::Request, REQUEST_WITHIN), Some(Ending::CutShort));
+    }
 
     #[test]
     fn slow_start_is_inconclusive() {

@@ -5,7 +5,6 @@ use crate::lab::application::command::{Application, Launcher, failure};
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{InstanceId, Roster};
 use crate::lab::outside;
-use crate::lab::record::Record;
 use rustix::process::Signal;
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt as _;
@@ -54,7 +53,7 @@ impl Supervisor<'_> {
                 application.end().await
             };
             let failure = failure(status);
-            let is_killed = is_caused_by_lab(&stage.record(), id, began, exited, self.limit);
+            let is_killed = stage.record().is_exit_caused_by_lab(id, began, exited, self.limit);
             if is_stopped || is_killed || self.is_caused_by_user(id, began, status).await {
                 let keeps_down = |fault: &Fault| fault.kind.keeps_instance_down() && fault.hits(id);
                 stage.until_faults(|active| !active.iter().any(keeps_down)).await;
@@ -88,15 +87,16 @@ impl Supervisor<'_> {
     fn account(&self, name: &str, exited: Ms, failure: Option<&str>) -> Option<Ending> {
         let mut record = self.launcher.stage.record();
         record.course.crashes.extend(failure.map(|_| exited));
+        let has_worked = record.has_traffic() || record.stands_alone();
         match failure {
-            Some(_) if self.restarts_failures && record.has_traffic() => {}
+            Some(_) if self.restarts_failures && has_worked => {}
             Some(how) => {
                 let hint = "; if this exit is intended, give --restart";
                 let hint = if record.faults.is_empty() || !self.has_schedule { "" } else { hint };
                 return Some(Ending::Failure(format!("{name} {how}{hint}")));
             }
             None if !self.has_schedule => return Some(Ending::Played),
-            None if record.has_traffic() => {}
+            None if has_worked => {}
             None => return Some(Ending::CutShort),
         }
         record.course.restarts.push(exited);
@@ -111,26 +111,9 @@ fn is_signalled(status: ExitStatus) -> bool {
     [Signal::KILL, Signal::TERM].iter().any(|known| signal == Some(known.as_raw()))
 }
 
-/// Whether the lab caused this exit, by killing the instance or by starting it while the cluster
-/// was down. A program may rightly give up at startup, and leave retries to its supervisor.
-fn is_caused_by_lab(record: &Record, id: InstanceId, began: Ms, exited: Ms, limit: Ms) -> bool {
-    let was_served =
-        record.instances.get(id.index()).and_then(|instance| instance.life_at(began)?.served);
-    record.faults.iter().filter(|fault| fault.hits(id)).any(|fault| {
-        let is_killed = began <= fault.from && (!fault.ended || exited <= fault.to);
-        let is_cold = (fault.from..fault.to + limit).contains(&began) && was_served.is_none();
-        match fault.kind {
-            Kind::KillInstance => is_killed,
-            Kind::ColdStart => is_killed || is_cold,
-            _ => false,
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::instance::{Instance, Life};
 
     #[test]
     fn only_sigkill_and_sigterm_count_as_the_users_doing() {
@@ -138,24 +121,5 @@ mod tests {
         let [of_shell, failed] = [137, 1].map(|code| ExitStatus::from_raw(code << 8));
         let signalled = [killed, terminated, of_shell, aborted, failed].map(is_signalled);
         assert_eq!(signalled, [true, true, true, false, false]);
-    }
-
-    #[test]
-    fn application_exit_is_excused_only_when_a_kill_or_cold_start_fault_caused_it() {
-        for (name, kind, began, served, exited, is_excused) in [
-            ("a kill", Kind::KillInstance, 0, Some(1), 10_001, true),
-            ("an exit after the restart", Kind::KillInstance, 21_000, None, 22_000, false),
-            ("an exit without a lease", Kind::CutOff, 0, Some(1), 15_000, false),
-            ("an exit without a cluster", Kind::ColdStart, 11_000, None, 21_000, true),
-            ("an exit after service", Kind::ColdStart, 11_000, Some(20_500), 21_000, false),
-            ("an exit beside a healthy cluster", Kind::ColdStart, 32_000, None, 33_000, false),
-        ] {
-            let id = InstanceId::FIRST;
-            let fault = Fault { instance: Some(id), ..Fault::sample(kind, None, 10_000, 20_000) };
-            let lives = vec![Life { began, served, ended: Some(exited) }];
-            let instances = vec![Instance { lives, ..Instance::default() }];
-            let record = Record { faults: vec![fault], instances, ..Record::default() };
-            assert_eq!(is_caused_by_lab(&record, id, began, exited, 11_000), is_excused, "{name}");
-        }
     }
 }
