@@ -8,6 +8,10 @@ FROM ${RUST_IMAGE} AS tools
 COPY deploy/etcd-tools /
 RUN /etcd-tools /tools
 
+FROM ${RUST_IMAGE} AS docker-tools
+COPY deploy/lab/docker-tools /
+RUN /docker-tools /tools
+
 FROM ${RUST_IMAGE} AS builder
 WORKDIR /build
 
@@ -82,7 +86,7 @@ RUN ["/raft-drill", "--version"]
 RUN ["/etcdctl", "version"]
 RUN ["/etcdutl", "version"]
 
-FROM scratch
+FROM scratch AS node
 
 # The version is Cargo.toml's, and tests/tidy holds it to that. The revision and where the source is
 # are the builder's to give: `--build-arg REVISION="$(git rev-parse HEAD)" --build-arg SOURCE=URL`.
@@ -123,3 +127,11 @@ HEALTHCHECK --interval=3s --timeout=5s --start-period=10m CMD ["/raft-node", "he
 
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/raft-node"]
+
+# The image of deploy/lab/compose.yml. Only this image has the docker command.
+FROM node AS lab
+COPY --from=docker-tools /tools /
+ENV HOME=/tmp
+
+# The last stage is the default.
+FROM node
