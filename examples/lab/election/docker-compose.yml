@@ -1,8 +1,13 @@
-# Tests two containers of a service, with nothing but docker:
+# Tests two containers of a service where no container may have docker's socket. The lab then cannot
+# kill, freeze or isolate them, as it does with ../compose.yml. `attach` exits with the lab's code:
 #
-#   docker compose up --build --exit-code-from lab
+#   docker compose up --build --detach
+#   docker compose attach --no-stdin lab
+#   docker compose cp lab:/data/report.html .
+#   docker compose down --volumes
 #
-# For your own service, change `build` under `x-service`, and the URLs.
+# For your own service, change both `build` paths, and the URLs. The lab's page is at
+# http://127.0.0.1:2378/ during the run.
 
 x-service: &service
   build: .
