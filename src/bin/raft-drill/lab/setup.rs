@@ -253,7 +253,11 @@ impl Setup {
         for script in self.application.scripts() {
             created.entrance.check(script, &variables(InstanceId::FIRST, Some(1)))?;
         }
-        self.application.check_downtime(self.ready_probe(Some(&created.entrance)).as_ref())?;
+        let ready = self.ready_probe(Some(&created.entrance));
+        self.application.check_downtime(ready.as_ref())?;
+        if matches!(ready, Some(Probe::HealthCheck)) {
+            output::progress("The containers' health check stands in for --ready.");
+        }
         Ok(created)
     }
 

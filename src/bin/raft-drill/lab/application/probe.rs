@@ -23,6 +23,8 @@ const ANSWER_WITHIN: Ms = 5000;
 /// The timeout of a `--ready` script until its first success. The script may be a whole test of
 /// unknown duration.
 const FIRST_PASS_WITHIN: Ms = 300_000;
+/// The timeout of a health check until its first success, which is docker's default.
+const HEALTH_CHECK_WITHIN: Ms = 30_000;
 /// The exit codes that count as "no answer" instead of "no": connection errors of curl (7, 28, 52,
 /// 56), an expired `timeout` (124), a command that the shell cannot run (126, 127), and SIGKILL
 /// (137).
@@ -177,8 +179,11 @@ impl Probe {
     /// Asks instance `id` until the end of the run, and records its answers.
     pub async fn follow(self, question: Question, id: InstanceId, launcher: Arc<Launcher>) {
         let stage = &launcher.stage;
-        let may_be_test = question == Question::Ready && matches!(self, Self::Script(_));
-        let first_time = if may_be_test { FIRST_PASS_WITHIN } else { ANSWER_WITHIN };
+        let first_time = match self {
+            Self::Script(_) if question == Question::Ready => FIRST_PASS_WITHIN,
+            Self::HealthCheck => HEALTH_CHECK_WITHIN,
+            _ => ANSWER_WITHIN,
+        };
         while stage.record().end == 0 {
             let usual = stage.record().instances[id.index()].answers(question).usual_time;
             let within = usual.map_or(first_time, |usual| ANSWER_WITHIN + 2 * usual);

@@ -6,8 +6,9 @@ use serde_json::Value;
 const USUAL_PORT: u16 = 2379;
 const PEER_PORTS: [u16; 2] = [2380, 5001];
 const SERVERS: [&str; 2] = ["etcd", "raft-node"];
-/// The first arguments with which a server's binary does something else than run a member.
-const TOOLS: [&str; 6] = ["grpc-proxy", "gateway", "health", "snapshot", "archive", "doctor"];
+/// The programs, and the servers' subcommands, that run no member.
+const TOOLS: [&str; 8] =
+    ["etcdctl", "etcdutl", "grpc-proxy", "gateway", "health", "snapshot", "archive", "doctor"];
 /// In a shell's arguments, a program's name follows these words.
 const BEFORE_PROGRAM: [&str; 7] = ["-c", "-ec", "-ce", "--", "exec", "&&", ";"];
 /// The variables that only a member has.
@@ -49,9 +50,11 @@ pub fn is_member(service: &Value) -> bool {
     let is_servers_image = SERVERS.contains(&image) || image.ends_with("-etcd");
     let has_variable = |name: &&str| service["environment"][name].is_string();
     let keeps_program = words.first().is_none_or(|first| first.starts_with('-'));
+    let is_tool = |word: &String| TOOLS.contains(&file_name(word));
     (0..words.len()).any(starts_server)
         || flag(&words, "listen-client-urls").is_some()
-        || keeps_program && (is_servers_image || MEMBER_VARIABLES.iter().any(has_variable))
+        || keeps_program && is_servers_image
+        || MEMBER_VARIABLES.iter().any(has_variable) && !words.iter().any(is_tool)
 }
 
 /// The URLs on which the member `service` listens for clients, as far as the compose file has them.
@@ -101,6 +104,7 @@ mod tests {
             json!({"image": "x", "command": ["sh", "-c", "mkdir /d\nexec etcd \\\n --name a"]}),
             json!({"image": "x", "command": ["/start", "--listen-client-urls=http://a:1"]}),
             json!({"build": {}, "environment": {"ETCD_ADVERTISE_CLIENT_URLS": "http://a:1"}}),
+            json!({"command": ["/run.sh"], "environment": {"ETCD_LISTEN_CLIENT_URLS": "a"}}),
             json!({"image": "mine", "environment": {"RAFT_PEERS": "1=a:5001"}}),
         ] {
             assert!(is_member(&service), "{service}");
@@ -114,6 +118,7 @@ mod tests {
             json!({"image": "bitnami/etcd", "entrypoint": ["sh", "-c", "wait-for etcd 2379"]}),
             json!({"image": "quay.io/coreos/etcd", "command": ["etcd", "grpc-proxy", "start"]}),
             json!({"image": "raft-node", "entrypoint": ["python3", "/app.py"]}),
+            json!({"command": ["etcdctl"], "environment": {"ETCD_LISTEN_CLIENT_URLS": "a"}}),
             json!({"image": "evildecay/etcdkeeper"}),
             json!({"image": "etcd/app", "command": ["serve", "--store", "etcd"]}),
             json!({"image": "app", "environment": {"ETCD_ENDPOINTS": "etcd:2379"}}),
