@@ -53,12 +53,13 @@ floods: | network
 # The stages that mostly wait run in two lanes. The first lane has the ports of the compose file.
 game-day: | floods
 failover: | game-day
+containers: | failover
 migration: | floods
 # A game day asks docker for the sizes of volumes. That takes minutes while docker builds the image
 # of the hosts.
 hosts: | migration game-day
 # Swarm takes the subnet of the stage `hosts`.
-engines: | failover hosts
+engines: | containers hosts
 
 # The stages that mostly compute run beside them, in two lanes.
 rust-clients instructions: | floods

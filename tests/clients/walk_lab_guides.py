@@ -12,7 +12,7 @@ import venv
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from pages import ROOT, block, blocks, record
+from pages import ROOT, block, blocks, record, type_in
 
 ELECTION = ROOT / "examples/lab/election"
 CARELESS = "services:\n" + "".join(
@@ -20,18 +20,9 @@ CARELESS = "services:\n" + "".join(
 )
 
 
-def type_in(command: str, folder: Path, code: int, **variables: str) -> str:
-    done = subprocess.run(
-        command, shell=True, cwd=folder, env=os.environ | variables, check=False, text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-    )
-    assert done.returncode == code, f"{command} ended with {done.returncode}:\n{done.stdout}"
-    record(command)
-    return done.stdout
-
-
 def patroni(scratch: str) -> None:
-    commands = [command for [command] in blocks((ROOT / "docs/lab-patroni.md").read_text())]
+    every_block = blocks((ROOT / "docs/lab-patroni.md").read_text())
+    commands = [command for [command] in every_block if "--compose" not in command]
     expected = [{"two-leaders", "write-lost"}, {"two-leaders"}]
     for command, findings in zip(commands, expected, strict=True):
         output = type_in(f"{command} --report {scratch}", ROOT, 1)
@@ -44,13 +35,13 @@ def patroni(scratch: str) -> None:
 
 
 def compose(scratch: str) -> None:
-    [command] = block("docs/lab.md", "docker compose up")
+    command = "\n".join(block("docs/lab.md", "docker compose attach"))
     override = Path(scratch, "careless.yml")
     override.write_text(CARELESS)
     careless = {"COMPOSE_FILE": f"docker-compose.yml:{override}", "SCENARIO": "cut-off"}
     try:
         output = type_in(command, ELECTION, 0)
-        assert "none lost (faults:" in output and "cut-off instance" in output, output
+        assert "Passed: " in output and "cut-off instance" in output, output
         output = type_in(command, ELECTION, 1, **careless)
         assert "FAILED two-leaders: instance 1 and instance 2" in output, output
     finally:

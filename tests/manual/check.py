@@ -29,6 +29,7 @@ REGISTRY = "needs an image registry"
 # The first row that matches a command counts.
 ROWS = [
     Row("README.md", "etcd ", stage="hosts"),
+    Row("README.md", "lab run", stage="containers"),
     Row("README.md", stage="image"),
     Row("docs/archive.md", "AWS_", excuse="needs an account at AWS"),
     Row("docs/archive.md", "s3://", excuse="needs an account at AWS"),
@@ -42,7 +43,9 @@ ROWS = [
     Row("docs/drills.md", excuse="the time limits hold only on a quiet machine"),
     Row("docs/from-etcd.md", stage="cluster"),
     Row("docs/install.md", excuse="installs on the machine; .ci/install tests a temporary root"),
+    Row("docs/lab-patroni.md", "--compose", stage="containers"),
     Row("docs/lab-patroni.md", stage="failover"),
+    Row("docs/lab.md", "--compose", stage="containers"),
     Row("docs/lab.md", stage="failover"),
     Row("docs/libraries.md", excuse="takes a quarter of an hour"),
     Row("docs/membership.md", "RAFT_JOIN", stage="hosts"),

@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 import textwrap
 from pathlib import Path
 
@@ -48,3 +49,14 @@ def record(*commands: str) -> None:
     if path := os.environ.get("COMMAND_RECORD"):
         with Path(path).open("a") as file:
             file.write("".join(f"{command}\n" for command in commands))
+
+
+def type_in(command: str, folder: Path, code: int, **variables: str) -> str:
+    """Runs `command` in a shell, demands the exit `code`, and returns the output."""
+    done = subprocess.run(
+        command, shell=True, cwd=folder, env=os.environ | variables, check=False, text=True,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+    )
+    assert done.returncode == code, f"{command} ended with {done.returncode}:\n{done.stdout}"
+    record(command)
+    return done.stdout

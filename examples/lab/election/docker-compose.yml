@@ -32,8 +32,6 @@ services:
     # The lab numbers the containers by the hosts of these URLs. `$$` is compose's way to write `$`.
     command:
       - --instances=2
-      - --write=http://app$$LAB_INSTANCE:8000/orders/$$LAB_NUMBER
-      - --read=http://app$$LAB_INSTANCE:8000/orders
       - --leads=http://app$$LAB_INSTANCE:8000/leader
       - --ready=http://app$$LAB_INSTANCE:8000/ready
       - --scenario=${SCENARIO:-usual}

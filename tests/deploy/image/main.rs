@@ -6,13 +6,14 @@ mod advice;
 mod backup;
 mod build;
 mod included;
+mod lab;
 mod ports;
 mod start;
 mod walk;
 
 use harness::compose::{Test, health, run_suite};
 
-const TESTS: [(&str, Test); 11] = [
+const TESTS: [(&str, Test); 12] = [
     ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
     ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
     ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
@@ -26,6 +27,9 @@ const TESTS: [(&str, Test); 11] = [
     ("readme_quick_start_works_twice_in_a_row", |c| Box::pin(walk::twice(c))),
     ("included_cluster_serves_a_client_that_follows_the_member_list", |_| {
         Box::pin(included::client_follows_the_member_list_in_two_projects_at_once())
+    }),
+    ("lab_replaces_the_etcd_of_a_compose_file_and_removes_its_containers", |_| {
+        Box::pin(async { lab::replaces_etcd_and_removes_its_containers() })
     }),
     ("image_is_built_once_and_never_pulled", |c| {
         Box::pin(async { build::once_and_without_registry(c) })

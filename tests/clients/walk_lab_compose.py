@@ -1,0 +1,236 @@
+"""Runs the lab on compose files: the commands of the guides, and what a user's project may hold.
+
+raft-drill and raft-node must be on the PATH, tests/manual on the PYTHONPATH, and the image
+raft-node must exist.
+"""
+
+import json
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import textwrap
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from pages import ROOT, block, record, type_in
+
+EXAMPLES = ROOT / "examples/lab"
+ELECTION = "raft-drill lab run --compose compose.yml --service app --leads :8000/leader"
+ORDERS = "--write ':8000/orders/$LAB_NUMBER' --read :8000/orders"
+
+
+def docker(*args):
+    return subprocess.check_output(["docker", *args], text=True).split()
+
+
+def things_of(project):
+    label = f"--filter=label=raft-lab.project={project}"
+    lists = [["ps", "--all"], ["network", "ls"], ["volume", "ls"]]
+    images = docker("images", "--quiet", f"--filter=reference={project}-*")
+    return [thing for kind in lists for thing in docker(*kind, "--quiet", label)] + images
+
+
+def project_in(output):
+    return re.search(r"raft-lab-[0-9a-f]{8}", output)[0]
+
+
+def run(command, folder, code, **variables):
+    """Types a lab's command, and checks that the lab leaves nothing behind."""
+    output = type_in(command, folder, code, **variables)
+    assert not things_of(project_in(output)), output
+    print(f"{command}\n    {re.findall('^(?:Passed|Failed|Void).*', output, re.MULTILINE)[-1]}")
+    return output
+
+
+def failures(output):
+    return set(re.findall(r"^FAILED (\S+):", output, re.MULTILINE))
+
+
+def copy_of_election(folder, override=None):
+    shutil.copy(EXAMPLES / "compose.yml", folder)
+    shutil.copytree(EXAMPLES / "election", folder / "election")
+    if override:
+        (folder / "more.yml").write_text(textwrap.dedent(override))
+
+
+def readme(folder):
+    (folder / "examples").symlink_to(ROOT / "examples")
+    [command] = block("README.md", "lab run")
+    output = run(command, folder, 1)
+    assert "The lab's cluster replaces etcd:2379." in output, output
+    assert "FAILED two-leaders: instance 1 and instance 2, at fault 2" in output, output
+    assert re.search(r"\| instance \d: lease/keepalive", output), "no output of a container"
+    assert "Failed: 5 failovers" in output, output
+
+
+def careful_service(folder):
+    copy_of_election(folder)
+    [command] = block("docs/lab.md", "raft-drill lab run --compose")
+    assert "Passed: 5 failovers" in run(command, folder, 0, PROGRAM="careful")
+    secured = f"{command} {ORDERS} --tls --login --scenario isolate,cold-start,lose-request"
+    assert "none lost" in run(secured, folder, 0, PROGRAM="careful")
+
+
+def docker_alone(folder):
+    copy_of_election(folder)
+    [command] = block("docs/lab.md", "deploy/lab/compose.yml")
+    typed = command.replace("CLONE", str(ROOT))
+    without_socket = re.sub(r"--volume \S+", "", typed)
+    assert "--volume /var/run/docker.sock" in type_in(without_socket, folder, 2)
+    assert failures(run(f"{typed} --scenario isolate", folder, 1)) == {"two-leaders"}
+    assert "two-leaders" in (folder / "lab-report/report.html").read_text()
+    record(command)
+
+
+def redis(folder):
+    header = (EXAMPLES / "redis/compose.yml").read_text()
+    command = re.search(r"#   (raft-drill .*\\\n)#(.*)", header).expand(r"\1\2")
+    output = run(f"{command} --report {folder}", EXAMPLES / "redis", 1)
+    assert "FAILED write-lost: instance 1, at fault 1, isolate instance 1" in output, output
+    assert "never called the cluster" in output, output
+
+
+def own_members(folder):
+    """The members' image has no shell."""
+    command = (
+        f"raft-drill lab run --compose {ROOT}/docker-compose.yml --service node1,node2,node3 "
+        "--leads 'raft-node health leader' --write 'etcdctl put n/$LAB_NUMBER $LAB_NUMBER' "
+        "--read 'etcdctl get --prefix n/ --print-value-only'"
+    )
+    assert re.search(r"Passed: 4 failovers.* none lost", run(command, folder, 0))
+
+
+def patroni(folder):
+    (folder / "examples").symlink_to(ROOT / "examples")
+    [command] = block("docs/lab-patroni.md", "--compose")
+    output = run(command, folder, 1)
+    assert "replaces etcd1:2379, etcd2:2379, etcd3:2379" in output, output
+    assert failures(output) == {"write-lost"} and "Failed: 3 failovers" in output, output
+    assert re.search(r"write-lost: .*, at fault 3, isolate", output), output
+
+
+# The service exits when it stops leading.
+CONTROLLER = """
+    services:
+      app:
+        restart: "${POLICY}"
+        command:
+          - sh
+          - -c
+          - >
+            python3 /careful.py & leads() { python3 -c "import urllib.request as r;
+            r.urlopen('http://localhost:8000/leader')" 2>/dev/null; };
+            until leads; do sleep 0.3; done; while leads; do sleep 0.3; done; exit 3
+"""
+
+
+def exiting_service(folder):
+    copy_of_election(folder, CONTROLLER)
+    command = f"{ELECTION} --compose more.yml --scenario cut-off,isolate"
+    assert "exited by themselves: 2" in run(command, folder, 0, POLICY="always")
+    assert "leaves it down" in run(command, folder, 75, POLICY="no")
+
+
+ORDINARY = """
+    services:
+      etcd: {container_name: raft-node-test-etcd, image: raft-node, command: !reset null,
+             networks: [back]}
+      setup:
+        image: raft-node
+        entrypoint: [etcdctl, --endpoints, "raft-node-test-etcd:2379", put, a, b]
+        depends_on: {etcd: {condition: service_healthy}}
+        networks: [back]
+      app:
+        profiles: [full]
+        env_file: app.env
+        depends_on: {setup: {condition: service_completed_successfully}}
+        networks: [back, front]
+        volumes: ["kept:/kept"]
+      front: {build: election, command: [sleep, infinity], init: true, ports: ["127.0.0.1::80"],
+              container_name: raft-node-test-front, volumes: ["kept:/kept"], networks: [front]}
+    networks: {back: {internal: true, name: raft-node-test-back}, front: {}}
+    volumes: {kept: {name: raft-node-test-kept}}
+"""
+
+
+def beside_the_original(folder):
+    copy_of_election(folder, ORDINARY)
+    (folder / "app.env").write_text("PRICE='$5'\n")
+    compose = "docker compose -p raft-node-test-original -f compose.yml -f more.yml"
+    state = ["inspect", "--format={{.State.StartedAt}}", "raft-node-test-front"]
+    try:
+        type_in(f"{compose} up --detach front", folder, 0)
+        before = docker(*state)
+        verify = """'touch /kept/by-the-lab && test "$PRICE" = \\$5'"""
+        command = f"{ELECTION} --compose more.yml --scenario kill-instance --verify {verify}"
+        assert "--verify passed" in run(command, folder, 0, PROGRAM="careful")
+        assert docker(*state) == before
+        assert docker("exec", "raft-node-test-front", "ls", "/kept") == []
+    finally:
+        type_in(f"{compose} down --volumes --rmi local", folder, 0)
+
+
+def start_until(command, folder, part):
+    """Starts a lab, and returns it with its project once it has printed `part`."""
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    lab = subprocess.Popen(command.split(), cwd=folder, **streams, text=True)
+    output = ""
+    while part not in output:
+        output += (line := lab.stdout.readline())
+        assert line, output
+    return lab, project_in(output)
+
+
+def interruptions(folder):
+    copy_of_election(folder)
+    command = f"{ELECTION} --scenario freeze-instance"
+    for part in ["builds and starts", "instance 1 is", "fault 1 of 1"]:
+        lab, project = start_until(command, folder, part)
+        time.sleep(0.3)
+        lab.send_signal(signal.SIGINT)
+        lab.communicate()
+        assert (lab.returncode, things_of(project)) == (75, []), part
+    lab, project = start_until(command, folder, "fault 1 of 1")
+    lab.kill()
+    lab.wait()
+    assert things_of(project)
+    run(f"{ELECTION} --scenario kill-instance", folder, 0, PROGRAM="careful")
+    assert not things_of(project)
+
+
+def bad_input(folder):
+    app = {"image": "raft-node", "entrypoint": ["etcdctl"], "scale": 2}
+    (folder / "v1").mkdir()
+    (folder / "v1/docker-compose").write_text("#!/bin/sh\necho 1.29.2\n")
+    (folder / "v1/docker").write_text('#!/bin/sh\ntest "$1" != compose\n')
+    for tool in (folder / "v1").iterdir():
+        tool.chmod(0o755)
+    command = ELECTION.replace("raft-drill", shutil.which("raft-drill"))
+    for change, variables, part in [
+        ({"scale": 1}, {}, "at least two containers"),
+        ({"image": "raft-node-test-absent", "pull_policy": "never"}, {}, "raft-node-test-absent"),
+        ({"volumes": ["./data:/data"]}, {}, "--allow-mounts"),
+        ({"no_such_key": 1}, {}, "no_such_key"),
+        ({}, {"NODE_IMAGE": "raft-node-test-absent"}, "never pulled"),
+        ({}, {"PATH": str(folder)}, "needs docker"),
+        ({}, {"PATH": str(folder / "v1")}, "needs Compose v2"),
+    ]:
+        (folder / "compose.yml").write_text(json.dumps({"services": {"app": app | change}}))
+        assert part in type_in(command, folder, 2, **variables), part
+
+
+def in_own_folder(walk):
+    with tempfile.TemporaryDirectory() as folder:
+        walk(Path(folder))
+
+
+# A lab removes what a killed lab has left, so the interruptions run alone. So do the walks whose
+# probes are commands, which keep both cores busy.
+for alone in [bad_input, interruptions, own_members, patroni, docker_alone]:
+    in_own_folder(alone)
+with ThreadPoolExecutor(3) as pool:
+    walks = [careful_service, readme, exiting_service, redis, beside_the_original]
+    list(pool.map(in_own_folder, walks))
