@@ -107,12 +107,11 @@ impl ComposeArgs {
         let endpoints: Vec<_> = (0..cluster.size).map(|member| gateway.endpoint(member)).collect();
         let balancer = format!("{LAB_HOST}:{BALANCER_PORT}");
         let addresses = [("ETCD_ENDPOINTS", endpoints.join(",")), ("ETCD_BALANCER", balancer)];
-        let mut plan = match plan(&addresses)? {
+        let plan = match plan(&addresses)? {
             first if first.has_lab_host() => first,
             _ => plan(&[])?,
         };
-        let of_images = preflight::check_images(&plan)?;
-        plan.notes.extend(of_images);
+        preflight::check_images(&plan)?;
         plan.notes.iter().for_each(|note| output::progress(note));
         let directory = std::path::absolute(first).map_err(|why| why.to_string())?;
         Ok(Some(Checked { plan, directory: directory.with_file_name("") }))

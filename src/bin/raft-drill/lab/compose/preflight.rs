@@ -41,9 +41,8 @@ fn has_image(image: &str) -> bool {
     docker(&["image", "inspect", "--format", "{{.Id}}", "--", image]).is_ok()
 }
 
-/// Checks the lab's own image, and pulls those of the project that Compose would pull. Returns a
-/// note on each image that Compose will not build anew.
-pub fn check_images(plan: &Plan) -> Result<Vec<String>, String> {
+/// Checks the lab's own image, and pulls those of the project that Compose would pull.
+pub fn check_images(plan: &Plan) -> Result<(), String> {
     if !has_image(&plan.image) {
         return Err(format!(
             "the lab's image {:?} is missing, and is never pulled: run `docker compose build` in a \
@@ -72,9 +71,7 @@ pub fn check_images(plan: &Plan) -> Result<Vec<String>, String> {
         docker::output(pull.args(platform).args(["--", image]))
             .map_err(|why| format!("{missing}: build or pull the image. {why}"))?;
     }
-    let kept = built.into_iter().filter(|image| *image != plan.image && has_image(image));
-    let note = |image| format!("The run uses the existing image {image:?}, without a new build.");
-    Ok(kept.map(note).collect())
+    Ok(())
 }
 
 #[cfg(test)]

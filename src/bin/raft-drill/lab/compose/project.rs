@@ -8,6 +8,7 @@ use super::gateway::Bridge;
 use super::inspection::Inspection;
 use super::model::{entries_mut, items};
 use super::plan::{Plan, Target};
+use super::separation;
 use crate::lab::instance::{InstanceId, Ms};
 use crate::lab::relay::Tunnel;
 use crate::lab::stage::Stage;
@@ -87,6 +88,7 @@ impl<'p> Project<'p> {
     fn model(&self, provisions: &Provisions) -> Value {
         let (mut model, labels) = (self.plan.model.clone(), json!({PROJECT_LABEL: self.name}));
         model["name"] = json!(self.name);
+        separation::rename_builds(&mut model, &self.name, &self.plan.image);
         let shares_files = !provisions.files.is_empty();
         for (name, service) in entries_mut(&mut model["services"]) {
             let is_gateway = self.plan.is_gateway(name);
@@ -143,7 +145,7 @@ impl<'p> Project<'p> {
         Ok(())
     }
 
-    /// Builds the missing images, and creates the containers. `variables` are the lab's, with the
+    /// Builds the images, and creates the containers. `variables` are the lab's, with the
     /// addresses of its own gateway. `limit` is the recovery timeout.
     pub async fn create(
         &self,

@@ -3,7 +3,7 @@
 
 use super::model::{entries, entries_mut, items, remove, replicas, text};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 /// Drops the networks and volumes that no service uses.
@@ -44,9 +44,7 @@ pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<Strin
     for (name, network) in model.get_mut("networks").into_iter().flat_map(entries_mut) {
         if network["external"] == true || !matches!(text(&network["driver"]), "" | "bridge") {
             *network = json!({});
-            notes.push(format!(
-                "Not honoured: the network {name} reaches no other project or host."
-            ));
+            notes.push(format!("Not honoured: the copy has a private network in place of {name}."));
         }
         remove(network, "name");
         if let Some(options) = network.get_mut("driver_opts") {
@@ -64,6 +62,29 @@ pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<Strin
         notes.push(format!("Not honoured: the subnet {subnet} of the network {name} is in use."));
     }
     Ok(notes)
+}
+
+/// Makes Compose build each image anew, under a name of `project`. The user's own tag may be stale,
+/// and must not move. The lab's image is never built.
+pub fn rename_builds(model: &mut Value, project: &str, lab_image: &str) {
+    let mut renamed = BTreeMap::new();
+    for (name, service) in entries_mut(&mut model["services"]) {
+        if service["image"] == lab_image {
+            remove(service, "build");
+            service["pull_policy"] = json!("never");
+        } else if service.get("build").is_some() {
+            let own = json!(format!("{project}-{}", name.to_lowercase()));
+            let former = std::mem::replace(&mut service["image"], own.clone());
+            renamed.entry(text(&former).to_owned()).or_insert(own);
+            service["pull_policy"] = json!("build");
+        }
+    }
+    for (_, service) in entries_mut(&mut model["services"]) {
+        if let Some(own) = service["image"].as_str().and_then(|image| renamed.get(image)) {
+            service["image"] = own.clone();
+            service["pull_policy"] = json!("never");
+        }
+    }
 }
 
 /// Adds the names that docker derives from the original's container and networks as aliases.
@@ -143,7 +164,22 @@ mod tests {
         let aliases = |name: &str| &model["services"][name]["networks"]["back"]["aliases"];
         assert_eq!(*aliases("db"), json!(["db.backend", "pg", "pg.backend", "sql"]));
         assert_eq!(*aliases("web"), json!(["shop-web-1", "shop-web-1.backend", "web.backend"]));
-        assert_eq!(notes, ["Not honoured: the network edge reaches no other project or host."]);
+        assert_eq!(notes, ["Not honoured: the copy has a private network in place of edge."]);
+    }
+
+    #[test]
+    fn images_are_built_under_the_runs_own_names_except_the_labs() {
+        let mut model = json!({"services": {
+            "App": {"build": {}, "image": "shop:1"}, "job": {"image": "shop:1"},
+            "db": {"image": "postgres"}, "node": {"build": {}, "image": "ours"},
+        }});
+        rename_builds(&mut model, "run", "ours");
+        let expected = json!({
+            "App": {"build": {}, "image": "run-app", "pull_policy": "build"},
+            "job": {"image": "run-app", "pull_policy": "never"},
+            "db": {"image": "postgres"}, "node": {"image": "ours", "pull_policy": "never"},
+        });
+        assert_eq!(model["services"], expected);
     }
 
     #[test]
