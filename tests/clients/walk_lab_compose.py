@@ -134,6 +134,21 @@ def exiting_service(folder):
     assert "leaves it down" in run(command, folder, 75, POLICY="no")
 
 
+def lost_container(folder):
+    """The service never starts again after a crash, and an older image has its name."""
+    script = "test ! -e /pid || exec ls /stale-pid; touch /pid; exec python3 /careful.py"
+    app = {"restart": "on-failure:2", "image": "raft-node-test-stale"}
+    more = {"services": {"app": app | {"command": ["sh", "-c", script]}}}
+    copy_of_election(folder, json.dumps(more))
+    docker("tag", "raft-node", app["image"])
+    try:
+        output = run(f"{ELECTION} --compose more.yml --scenario kill-instance", folder, 1)
+        assert docker("images", "-q", app["image"]) == docker("images", "-q", "raft-node")
+    finally:
+        docker("rmi", app["image"])
+    assert failures(output) == {"not-ready"} and "Its last line is: ls: " in output, output
+
+
 ORDINARY = """
     services:
       etcd: {container_name: raft-node-test-etcd, image: raft-node, command: !reset null,
@@ -232,5 +247,5 @@ def in_own_folder(walk):
 for alone in [bad_input, interruptions, own_members, patroni, docker_alone]:
     in_own_folder(alone)
 with ThreadPoolExecutor(3) as pool:
-    walks = [careful_service, readme, exiting_service, redis, beside_the_original]
+    walks = [careful_service, readme, exiting_service, lost_container, redis, beside_the_original]
     list(pool.map(in_own_folder, walks))

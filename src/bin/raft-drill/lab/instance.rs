@@ -68,7 +68,9 @@ pub struct Instance {
     pub launch: Option<Launch>,
     /// When the instance's container last exited by itself.
     pub crashed: Option<Ms>,
-    /// The exit code of a container that its restart policy leaves down.
+    /// Since when the container has kept exiting without any fault, once the lab has given it up.
+    pub crash_loop: Option<Ms>,
+    /// The exit code of a container that stays down, unless the end of a fault starts it.
     pub final_exit: Option<i64>,
     pub ready: Answers,
     pub leads: Answers,

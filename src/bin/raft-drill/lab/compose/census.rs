@@ -106,7 +106,7 @@ impl Container {
             instance.crashed = Some(now);
             record.course.crashes.push(now);
         }
-        if let (true, Status::Exited(code)) = (is_own, status) {
+        if let (0, Status::Exited(code)) = (record.end, status) {
             instance.final_exit = Some(code);
         }
     }
@@ -170,8 +170,8 @@ mod tests {
             ("restarting", 2, None, 2, 2, None),
             ("exited", 1, None, 1, 1, Some(3)),
             ("exited", 1, Some(Kind::CutOff), 1, 1, Some(3)),
-            ("exited", 1, Some(Kind::KillInstance), 1, 0, None),
-            ("exited", 1, Some(Kind::StopInstance), 1, 0, None),
+            ("exited", 1, Some(Kind::KillInstance), 1, 0, Some(3)),
+            ("exited", 1, Some(Kind::StopInstance), 1, 0, Some(3)),
         ] {
             let (mut census, mut record) = running();
             let instance = Some(InstanceId::FIRST);

@@ -69,8 +69,11 @@ impl Player<'_> {
                 return Ok(());
             };
             if stage.now() > began + RETURN_WITHIN {
-                let why = format!("{id} kept exiting for {} s after a fault", RETURN_WITHIN / 1000);
-                return if crashed > began { Err(Ending::Failure(why)) } else { Ok(()) };
+                if crashed < began {
+                    return Err(Ending::Obstacle(format!("docker did not restart {id}")));
+                }
+                stage.record().instances[id.index()].crash_loop = Some(began);
+                return Err(Ending::CutShort);
             }
             sleep(POLL_INTERVAL).await;
         }

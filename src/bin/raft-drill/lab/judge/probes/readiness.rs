@@ -4,8 +4,8 @@ use super::conduct::Conduct;
 use super::{BLIP, Gap, Inquiry};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::finding::{Finding, Rule};
-use crate::lab::instance::{InstanceId, Roster};
-use crate::lab::judge::{Judgement, seconds};
+use crate::lab::instance::{Instance, InstanceId, Roster};
+use crate::lab::judge::{Judgement, fault_at, seconds};
 use crate::lab::record::Record;
 use crate::lab::times::Times;
 use std::ops::Range;
@@ -54,6 +54,9 @@ impl Inquiry<'_, '_> {
             .extend(of_all.chain(absences.map(|(id, gap)| self.not_ready(Some(id), &gap))));
         let silent = self.silent_starts().into_iter().filter(|(_, gap)| gap.is_too_long());
         judgement.findings.extend(silent.map(|(id, gap)| never_connected(id, &gap)));
+        let lost =
+            record.numbered().filter_map(|(id, instance)| lost_container(record, id, instance));
+        judgement.findings.extend(lost);
         if record.course.asks_ready
             && self.conducts.len() > 1
             && !are_standbys_ready(record, &self.conducts)
@@ -173,4 +176,31 @@ fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
         seconds(gap.counted)
     );
     Finding::without_call(Rule::NeverRecovered, &id.to_string(), gap.time.start, what)
+}
+
+/// `not-ready`: a container keeps exiting, or has failed to restart.
+fn lost_container(record: &Record, id: InstanceId, instance: &Instance) -> Option<Finding> {
+    let looping = instance.crash_loop.map(|since| {
+        (since, format!("The container kept exiting for {}.", seconds(record.end - since)))
+    });
+    let (at, what) = looping.or_else(|| failed_restart(record, id, instance))?;
+    let label = format!("{id}: ");
+    let mut lines = record.output.iter().rev().filter_map(|(_, line)| line.strip_prefix(&label));
+    let last = lines.find(|line| !line.is_empty()).map(|line| format!(" Its last line is: {line}"));
+    Some(Finding::without_call(
+        Rule::NotReady,
+        &id.to_string(),
+        at,
+        what + &last.unwrap_or_default(),
+    ))
+}
+
+/// When and how a container that a fault had ended started again, and exited for good before the
+/// next fault. A run without a schedule has no such finding, because its user stops containers too.
+fn failed_restart(record: &Record, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
+    let (code, life) = (instance.final_exit?, instance.lives.last()?);
+    let fault = fault_at(record, life.ended?).filter(|_| record.course.planned > 0)?;
+    let is_restart = fault.hits(id) && fault.kind.keeps_instance_down() && life.began > fault.from;
+    let what = format!("The container started again, and exited with the code {code}.");
+    is_restart.then_some((life.began, what))
 }

@@ -1,8 +1,8 @@
 //! Tests the verdict on an application that never calls the cluster, and on containers that exit
 //! for good.
 
-use super::probes::{failover, leads};
-use crate::lab::fault::Kind;
+use super::probes::{failover, hit, leads};
+use crate::lab::fault::{Fault, Kind};
 use crate::lab::instance::Answer::{No, Yes};
 use crate::lab::record::Record;
 use crate::lab::verdict::Outcome::{self, Failed, Inconclusive, Passed};
@@ -65,9 +65,13 @@ fn exit_for_good(record: &mut Record, index: usize) {
 }
 
 #[test]
-fn container_that_stays_down_fails_the_run_only_if_it_was_the_last() {
+fn container_that_stays_down_fails_the_run_if_it_cannot_restart_or_was_the_last() {
     check(
-        || failover(Kind::CutOff),
+        || {
+            let mut record = failover(Kind::CutOff);
+            record.course.planned = 1;
+            record
+        },
         &[
             ("the old leader", |r| exit_for_good(r, 0), Passed, ""),
             (
@@ -79,6 +83,27 @@ fn container_that_stays_down_fails_the_run_only_if_it_was_the_last() {
                 Inconclusive,
                 "1 of 2 faults were played, because instance 1 exited with the code 3",
             ),
+            (
+                "after its restart",
+                |r| {
+                    hit(r, Kind::KillInstance);
+                    exit_for_good(r, 0);
+                },
+                Failed,
+                "",
+            ),
+            (
+                "at a later fault",
+                |r| {
+                    hit(r, Kind::KillInstance);
+                    r.faults
+                        .push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 29_000, 29_100) });
+                    exit_for_good(r, 0);
+                },
+                Passed,
+                "",
+            ),
+            ("a crash loop", |r| r.instances[0].crash_loop = Some(25_000), Failed, ""),
             ("both", |r| (0..2).for_each(|at| exit_for_good(r, at)), Failed, "no instance is left"),
         ],
     );
