@@ -21,7 +21,7 @@ services:
       args:
         REVISION: ${NODE_REVISION:-unknown}
         PROFILE: ${NODE_PROFILE:-release}
-    entrypoint: [/raft-drill, lab, run]
+    entrypoint: [raft-drill, lab, run]
     environment:
       NODE_IMAGE: raft-node-lab
       COMPOSE_PROFILES:

@@ -52,7 +52,7 @@ pub fn remove_abandoned() {
         Ok(all.difference(&owned).cloned().collect())
     };
     for project in abandoned().unwrap_or_default() {
-        output::progress(&format!("The lab removes {project:?}, which a killed run has left"));
+        output::progress(&format!("The lab removes {project:?}, whose run has ended"));
         remove(&project);
     }
 }
@@ -75,7 +75,7 @@ pub fn remove(project: &str) {
         }
         std::thread::sleep(RETRY_AFTER);
     }
-    // Compose names the images that it builds after the project. Their layers stay in the cache.
+    // The images that a run builds are named after its project. Their layers stay in the cache.
     let filter = format!("reference={project}-*");
     let images = docker(&["images"], &["--filter", &filter, "--format", "{{.Repository}}"]);
     for image in images.unwrap_or_default().lines() {

@@ -1,6 +1,6 @@
 //! Recognises the services that are members of etcd or of raft-node, and their client ports.
 
-use super::model::{items, text};
+use super::model::{entries, items, text};
 use serde_json::Value;
 
 const USUAL_PORT: u16 = 2379;
@@ -63,7 +63,11 @@ fn client_urls(service: &Value) -> String {
     let urls = flag(&words, "listen-client-urls")
         .or(variables["ETCD_LISTEN_CLIENT_URLS"].as_str())
         .or(variables["RAFT_CLIENT_LISTEN"].as_str());
-    urls.unwrap_or_default().to_owned()
+    // The container's shell expands the variables that the file has escaped.
+    entries(variables).fold(urls.unwrap_or_default().to_owned(), |urls, (name, value)| {
+        urls.replace(&format!("$${{{name}}}"), text(value))
+            .replace(&format!("$${name}"), text(value))
+    })
 }
 
 /// The ports on which clients may call the member `service`, the likeliest first. A configuration
@@ -85,6 +89,12 @@ pub fn client_ports(service: &Value) -> Vec<u16> {
 /// Whether all clients of the member `service` use TLS.
 pub fn needs_tls(service: &Value) -> bool {
     client_urls(service).split(',').all(|url| url.starts_with("https://"))
+}
+
+/// Whether the member `service` demands a login.
+pub fn has_password(service: &Value) -> bool {
+    let mut variables = entries(&service["environment"]);
+    variables.any(|(name, value)| name.contains("_ROOT_PASSWORD") && !text(value).is_empty())
 }
 
 #[cfg(test)]
@@ -129,6 +139,7 @@ mod tests {
 
     #[test]
     fn client_ports_come_from_the_listen_urls_or_else_from_the_exposed_ports() {
+        let variable = "--listen-client-urls=http://0.0.0.0:$${P}";
         let urls = "http://10.0.0.1:4001/,http://[::1]:4001,https://0.0.0.0:2379";
         for (service, ports, is_secured) in [
             (json!({}), vec![2379], false),
@@ -136,6 +147,7 @@ mod tests {
             (json!({"command": ["--listen-client-urls='https://a:7'"]}), vec![7], true),
             (json!({"environment": {"ETCD_LISTEN_CLIENT_URLS": "http://a:8"}}), vec![8], false),
             (json!({"ports": [{"target": 2380}, {"target": 9}]}), vec![2379, 9], false),
+            (json!({"command": [variable], "environment": {"P": "6"}}), vec![6], false),
             (json!({"expose": ["2379", "9"]}), vec![2379, 9], false),
         ] {
             let found = (client_ports(&service), needs_tls(&service));

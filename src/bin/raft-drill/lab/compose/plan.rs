@@ -105,6 +105,14 @@ impl Plan {
             gateways.push(Gateway::of_lab(wishes.size));
             notes.push("The project has no etcd, so its services get the lab's variables.".into());
         }
+        if let Some(name) =
+            replaced.iter().find(|name| etcd::has_password(&model["services"][name]))
+        {
+            notes.push(format!(
+                "Not honoured: the password of the service {name}. If your clients log in, give \
+                 --login, and let them use ETCDCTL_USER and ETCDCTL_PASSWORD."
+            ));
+        }
         for gateway in &gateways {
             install(&mut model, gateway, &wishes.image);
         }
@@ -287,6 +295,14 @@ mod tests {
         assert_eq!(services["store"]["networks"]["default"]["aliases"][0], "kv");
         assert_eq!(services["app"]["depends_on"]["store"]["condition"], "service_started");
         assert!(!plan.has_lab_host());
+        assert_eq!(plan.notes, ["The lab's cluster replaces store:2379."]);
+    }
+
+    #[test]
+    fn password_of_a_replaced_service_gets_a_note() {
+        let etcd = json!({"image": "bitnami/etcd", "environment": {"ETCD_ROOT_PASSWORD": "x"}});
+        let plan = Plan::new(project(json!({"etcd": etcd, "app": {"scale": 2}})), &wishes("app"));
+        assert!(plan.unwrap().notes[1].contains("give --login"));
     }
 
     #[test]

@@ -4,8 +4,8 @@
 use super::model::{entries, items, replicas, text};
 use serde_json::Value;
 
-const ALLOW: &str = "The faults could damage the data there. Remove such mounts in a second \
-                     --compose file, or give --allow-mounts";
+const ALLOW: &str = "The faults could damage the data there. Give --allow-mounts, or list only \
+                     the harmless mounts in a second --compose file, as `volumes: !override […]`";
 
 /// Refuses the mounts through which a container could change what outlasts the run.
 pub fn check_mounts(model: &Value) -> Result<(), String> {

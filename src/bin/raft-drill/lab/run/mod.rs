@@ -89,6 +89,9 @@ impl RunArgs {
         if let Some(Checked { plan, .. }) = &checked {
             setup.application.instances = Some(plan.instances.len());
             setup.application.has_containers = true;
+            let check_size =
+                |step: &Step| step.check_size(setup.cluster().size, plan.instances.len());
+            self.scenario.steps.iter().try_for_each(check_size)?;
         }
         setup.application.check().map(|()| checked)
     }
