@@ -18,6 +18,9 @@ ELECTION = ROOT / "examples/lab/election"
 CARELESS = "services:\n" + "".join(
     f"  app{number}: {{command: [python3, /careless.py]}}\n" for number in (1, 2)
 )
+# A thawed Patroni that acts on its stale cache puts the leader key without a condition. The
+# successor's rows are then lost in any mode, and the successor may never rejoin.
+KEY_OVERWRITTEN = re.compile(r'fault 3 ends\n( {4}.*\n)*? {4}\S+ "/service/lab/leader" has lease')
 
 
 def patroni(scratch: str) -> None:
@@ -30,8 +33,13 @@ def patroni(scratch: str) -> None:
         takeovers = re.findall(r"^ \d (\S+) .* ([\d.]+) s, by \d", output, re.MULTILINE)
         kinds = [kind for kind, _ in takeovers]
         assert kinds == ["kill-instance", "cut-off", "freeze-instance"], output
-        assert set(re.findall(r"^FAILED (\S+):", output, re.MULTILINE)) == findings, output
-        print(f"{command}: {sorted(findings)}; takeovers in seconds: {takeovers}", flush=True)
+        found = set(re.findall(r"^FAILED (\S+):", output, re.MULTILINE))
+        possible = {"write-lost", "not-ready"} if KEY_OVERWRITTEN.search(output) else set()
+        assert findings <= found <= findings | possible, output
+        if "SYNCHRONOUS_MODE" in command:
+            frozen = re.search(r"freeze-instance (\d)", output)[1]
+            assert f"acknowledged by instance {frozen}" not in output, output
+        print(f"{command}: {sorted(found)}; takeovers in seconds: {takeovers}", flush=True)
 
 
 def compose(scratch: str) -> None:
