@@ -134,6 +134,15 @@ def exiting_service(folder):
     assert "leaves it down" in run(command, folder, 75, POLICY="no")
 
 
+def busy_health_check(folder):
+    """Each freeze meets a health check that is starting, which `docker pause` does not survive."""
+    check = {"test": ["CMD", "true"], "interval": "10ms"}
+    copy_of_election(folder, json.dumps({"services": {"app": {"healthcheck": check}}}))
+    freezes = ",".join(["freeze-instance"] * 4)
+    command = f"timeout 10m {ELECTION} --compose more.yml --scenario {freezes}"
+    assert "Passed: 4 failovers" in run(command, folder, 0, PROGRAM="careful")
+
+
 def lost_container(folder):
     """The service never starts again after a crash, and an older image has its name."""
     script = "test ! -e /pid || exec ls /stale-pid; touch /pid; exec python3 /careful.py"
@@ -244,7 +253,7 @@ def in_own_folder(walk):
 
 # A lab removes what a killed lab has left, so the interruptions run alone. So do the walks whose
 # probes are commands, which keep both cores busy.
-for alone in [bad_input, interruptions, own_members, patroni, docker_alone]:
+for alone in [bad_input, interruptions, busy_health_check, own_members, patroni, docker_alone]:
     in_own_folder(alone)
 with ThreadPoolExecutor(3) as pool:
     walks = [careful_service, readme, exiting_service, lost_container, redis, beside_the_original]

@@ -1,9 +1,9 @@
 //! The faults that hit one instance of the application: their targets, effects and ends.
 
-use super::application::procfs::{self, Status};
 use super::fault::{Fault, Kind, Ms};
 use super::instance::{InstanceId, Launch, Roster};
 use super::judge::{self, LockQueue, probes};
+use super::procfs::{self, Status};
 use super::record::Record;
 use super::stage::Stage;
 use rustix::process::Signal;

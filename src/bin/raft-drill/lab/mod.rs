@@ -22,6 +22,7 @@ mod login;
 mod members;
 mod monitor;
 mod outside;
+mod procfs;
 mod proxy;
 mod record;
 mod relay;

@@ -1,8 +1,8 @@
 //! Records the cluster's actual state, over connections that bypass the proxy and its faults.
 
-use super::application::procfs;
 use super::fault::{Ms, member_name};
 use super::instance::{InstanceId, Roster};
+use super::procfs;
 use super::record::{Election, Record, Role};
 use super::stage::Stage;
 use super::traffic::Change;

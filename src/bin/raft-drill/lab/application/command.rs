@@ -1,9 +1,9 @@
 //! Runs the user's commands: the application, and the scripts of the probes and of `--verify`.
 
-use super::procfs::{self, TOKEN_VARIABLE};
 use crate::lab::compose::exec::{Entrance, docker_error};
 use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE};
 use crate::lab::ledger::{Number, WRITE_VARIABLE};
+use crate::lab::procfs::{self, TOKEN_VARIABLE};
 use crate::lab::stage::{Stage, printable};
 use crate::shared::launch::Process;
 use futures_util::future::try_join;

@@ -4,7 +4,6 @@
 pub mod command;
 mod numbers;
 pub mod probe;
-pub mod procfs;
 pub mod workload;
 
 use super::finding::Rule;

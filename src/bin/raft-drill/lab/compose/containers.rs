@@ -24,7 +24,18 @@ const LOST_DOCKER: &str =
 /// A relay also ends with its container, whose exit docker reports within this time.
 const EXIT_REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The tunnel into an instance's network, once it is open.
+/// The options of the relay that sends signals. Docker's AppArmor profile would forbid those to a
+/// privileged container.
+const FREEZER_OPTIONS: [&str; 6] = [
+    "--network=none",
+    "--pid=host",
+    "--userns=host",
+    "--user=0",
+    "--cap-add=KILL",
+    "--security-opt=apparmor=unconfined",
+];
+
+/// The tunnel to a relay, once it is open.
 type Relay = Shared<BoxFuture<'static, Result<Tunnel, String>>>;
 
 pub struct Containers {
@@ -34,6 +45,8 @@ pub struct Containers {
     census: Mutex<Census>,
     /// The relay of each instance's latest life. Each start gives a container a new network.
     relays: Mutex<BTreeMap<InstanceId, Relay>>,
+    /// The relay that freezes instances. Only a freeze fails if docker refuses this relay.
+    freezer: Relay,
     /// Keeps docker's reports in order.
     turn: tokio::sync::Mutex<()>,
 }
@@ -52,12 +65,16 @@ pub fn relay_command(project: &str, image: &str, options: &[&str]) -> Command {
 impl Containers {
     /// Follows the containers in `census`, which have not started yet.
     pub fn follow(stage: Arc<Stage>, project: &str, image: &str, census: Census) -> Arc<Self> {
+        let freezer = Tunnel::open(relay_command(project, image, &FREEZER_OPTIONS));
+        let freezer = freezer.map(|opened| Ok(opened?.0)).boxed().shared();
+        tokio::spawn(freezer.clone());
         let containers = Arc::new(Self {
             stage,
             project: project.to_owned(),
             image: image.to_owned(),
             census: Mutex::new(census),
             relays: Mutex::default(),
+            freezer,
             turn: tokio::sync::Mutex::default(),
         });
         let follower = containers.clone();
@@ -141,8 +158,7 @@ impl Containers {
         let opening = async {
             let command = relay_command(&self.project, &self.image, &options);
             let (tunnel, closed) = Tunnel::open(command).await?;
-            let isolates = |fault: &Fault| fault.kind == Kind::Isolate && fault.hits(id);
-            if self.stage.active.borrow().iter().any(isolates) {
+            if self.suffers(id, Kind::Isolate) {
                 tunnel.isolate().await?;
             }
             Ok::<_, String>((tunnel, closed))
@@ -179,6 +195,11 @@ impl Containers {
     pub fn running(&self, id: InstanceId) -> Result<Inspection, String> {
         let container = Some(self.of(id)).filter(|container| container.status == Status::Alive);
         container.ok_or_else(|| "the container does not run".to_owned())
+    }
+
+    /// Whether a fault of this `kind` now hits the instance `id`.
+    pub(super) fn suffers(&self, id: InstanceId, kind: Kind) -> bool {
+        self.stage.active.borrow().iter().any(|fault| fault.kind == kind && fault.hits(id))
     }
 
     async fn tunnel(&self, id: InstanceId) -> Result<Tunnel, String> {
@@ -230,7 +251,9 @@ impl Containers {
         match fault.kind {
             Kind::StopInstance => self.command("stop", id).await,
             Kind::ColdStart => self.command("start", id).await,
-            Kind::FreezeInstance => self.command("pause", id).await,
+            Kind::FreezeInstance => {
+                self.freezer.clone().await?.freeze(self.running(id)?.processes()).await
+            }
             Kind::Isolate => self.tunnel(id).await?.isolate().await,
             _ => Ok(()),
         }
@@ -241,15 +264,18 @@ impl Containers {
         let Some(id) = fault.instance else { return Ok(()) };
         let life = self.of(id);
         let has_ended_it = fault.kind.keeps_instance_down() || fault.kind == Kind::ColdStart;
-        match fault.kind {
-            Kind::FreezeInstance => self.command("unpause", id).await,
-            Kind::Isolate => match async { self.tunnel(id).await?.rejoin().await }.await {
-                Err(why) if !self.has_ended(id, &life).await => Err(why),
+        if has_ended_it && matches!(life.status, Status::Exited(_)) {
+            return self.command("start", id).await;
+        }
+        let undoing = async {
+            match fault.kind {
+                Kind::FreezeInstance => self.freezer.clone().await?.thaw(life.processes()).await,
+                Kind::Isolate => self.tunnel(id).await?.rejoin().await,
                 _ => Ok(()),
-            },
-            _ if has_ended_it && matches!(life.status, Status::Exited(_)) => {
-                self.command("start", id).await
             }
+        };
+        match undoing.await {
+            Err(why) if !self.has_ended(id, &life).await => Err(why),
             _ => Ok(()),
         }
     }

@@ -1,6 +1,7 @@
 //! Runs the user's commands inside the container of an instance, as docker runs a health check.
 
 use super::containers::Containers;
+use crate::lab::fault::Kind;
 use crate::lab::instance::InstanceId;
 use crate::shared::docker;
 use futures_util::future::join_all;
@@ -74,7 +75,11 @@ impl Entrance {
         self.exec(id, &self.containers.of(id).health_check.unwrap_or_default(), &[])
     }
 
+    /// A frozen container gets no command, because hanging commands would pile up there.
     fn exec(&self, id: InstanceId, words: &[String], set: Variables) -> Result<Command, String> {
+        if self.containers.suffers(id, Kind::FreezeInstance) {
+            return Err("the container is frozen".to_owned());
+        }
         let mut command = docker::command(&["exec"]);
         command.args(set.iter().map(|(name, value)| format!("--env={name}={value}")));
         command.arg(self.containers.running(id)?.id).args(words);

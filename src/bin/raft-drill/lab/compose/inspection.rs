@@ -2,6 +2,7 @@
 
 use super::model::{entries, items, text};
 use super::plan::Replica;
+use crate::lab::relay::Tree;
 use crate::shared::docker;
 use serde_json::Value;
 use std::net::IpAddr;
@@ -26,7 +27,8 @@ pub struct Inspection {
     pub status: Status,
     /// The time of the latest start, in docker's notation.
     pub started: Option<String>,
-    pub pid: u64,
+    /// The id of the container's first process, on docker's host.
+    pub pid: i32,
     pub addresses: Vec<IpAddr>,
     /// The command of the health check, from the service or from its image.
     pub health_check: Option<Vec<String>>,
@@ -61,7 +63,7 @@ impl Inspection {
                 _ => Status::Exited(state["ExitCode"].as_i64().unwrap_or_default()),
             },
             started: Some(text(&state["StartedAt"]).to_owned()).filter(|at| !at.starts_with(NEVER)),
-            pid: state["Pid"].as_u64().unwrap_or_default(),
+            pid: state["Pid"].as_i64().and_then(|pid| pid.try_into().ok()).unwrap_or_default(),
             addresses: addresses.filter_map(|address| text(address).parse().ok()).collect(),
             health_check: match words(&config["Healthcheck"]["Test"]).split_first() {
                 Some((kind, command)) if kind == "CMD" => Some(command.to_vec()),
@@ -69,6 +71,10 @@ impl Inspection {
                 _ => None,
             },
         }
+    }
+
+    pub fn processes(&self) -> Tree {
+        Tree { root: self.pid, container: self.id.clone() }
     }
 
     /// The container's name in reports.

@@ -1,8 +1,8 @@
 //! Finds the process and the instance at the other end of a connection. The process can be
 //! identified only on Linux.
 
-use crate::lab::application::procfs::{self, Status};
 use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE, Roster};
+use crate::lab::procfs::{self, Status};
 use crate::lab::record::{Process, Record};
 use crate::lab::stage::Stage;
 use std::collections::BTreeSet;

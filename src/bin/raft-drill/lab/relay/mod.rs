@@ -1,9 +1,10 @@
-//! `raft-drill lab relay`: the lab's agent in a container's network.
+//! `raft-drill lab relay`: the lab's agent in a container's network, or on docker's host.
 //!
 //! The lab may run where no container's address is reachable, and it publishes no port. So the
 //! relay carries connections over its standard input and output, each as one HTTP/2 stream. The
 //! relay exits at the end of its input, and so with the lab.
 
+mod freezer;
 mod interfaces;
 mod splice;
 mod tunnel;
@@ -21,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tunnel::{ORDER, Order, PEER, REASON};
 
+pub use freezer::Tree;
 pub use splice::Pipe;
 pub use tunnel::Tunnel;
 
@@ -94,6 +96,8 @@ async fn obey(order: Order, listeners: &Listeners) -> io::Result<Option<TcpStrea
         Order::Dial { host, port } => TcpStream::connect((host, port)).await.map(Some),
         Order::Isolate => interfaces::set_isolated(true).map(|()| None),
         Order::Rejoin => interfaces::set_isolated(false).map(|()| None),
+        Order::Freeze(tree) => tree.freeze().map(|()| None),
+        Order::Thaw(tree) => tree.thaw().map(|()| None),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The lab's end of the connection to a relay.
 
+use super::freezer::Tree;
 use super::splice::{CONNECTION_WINDOW, Pipe, STREAM_WINDOW};
 use crate::shared::docker;
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub enum Order {
     },
     Isolate,
     Rejoin,
+    Freeze(Tree),
+    Thaw(Tree),
 }
 
 /// Completes when a tunnel has closed.
@@ -123,5 +126,15 @@ impl Tunnel {
     /// Undoes [`isolate`](Self::isolate).
     pub async fn rejoin(&self) -> Result<(), String> {
         self.ask(&Order::Rejoin).await.map(drop)
+    }
+
+    /// Stops the processes of `tree`. The relay must see the processes of docker's host.
+    pub async fn freeze(&self, tree: Tree) -> Result<(), String> {
+        self.ask(&Order::Freeze(tree)).await.map(drop)
+    }
+
+    /// Undoes [`freeze`](Self::freeze).
+    pub async fn thaw(&self, tree: Tree) -> Result<(), String> {
+        self.ask(&Order::Thaw(tree)).await.map(drop)
     }
 }
