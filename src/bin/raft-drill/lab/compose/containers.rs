@@ -24,8 +24,8 @@ const LOST_DOCKER: &str =
 /// A relay also ends with its container, whose exit docker reports within this time.
 const EXIT_REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The options of the relay that sends signals. Docker's AppArmor profile would forbid those to a
-/// privileged container.
+/// The options of the relay that sends signals. Docker's usual security profile would forbid
+/// signals to a privileged container.
 const FREEZER_OPTIONS: [&str; 6] = [
     "--network=none",
     "--pid=host",

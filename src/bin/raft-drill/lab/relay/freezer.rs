@@ -62,7 +62,8 @@ fn signal(pid: i32, signal: Signal) -> io::Result<()> {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use std::io::{BufRead as _, BufReader};
