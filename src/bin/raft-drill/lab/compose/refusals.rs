@@ -69,6 +69,10 @@ pub fn check_features(model: &Value, instances: &[String]) -> Result<(), String>
         if let Some(key) = ["pid", "ipc"].into_iter().find(is_foreign) {
             return refusal(key, "the run touches no container that it has not started");
         }
+        // In a shared process namespace, a daemon does not descend from the first process.
+        if instances.contains(name) && !text(&service["pid"]).is_empty() {
+            return refusal("pid", "a freeze would miss the instance's daemons");
+        }
         if let Some(key) = ["external_links", "provider"].iter().find(|key| !service[key].is_null())
         {
             return refusal(key, "the run uses nothing outside its own project");
@@ -125,7 +129,9 @@ mod tests {
             ("side", "network_mode", json!("service:app"), false),
             ("side", "network_mode", json!("none"), false),
             ("app", "pid", json!("container:other"), true),
-            ("app", "pid", json!("service:side"), false),
+            ("app", "pid", json!("service:side"), true),
+            ("app", "pid", json!("host"), true),
+            ("side", "pid", json!("service:app"), false),
             ("app", "external_links", json!(["db"]), true),
             ("app", "links", json!(["db"]), false),
         ] {
