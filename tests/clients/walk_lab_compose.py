@@ -6,6 +6,7 @@ raft-node must exist.
 
 import json
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -135,12 +136,25 @@ def exiting_service(folder):
 
 
 def busy_health_check(folder):
-    """Each freeze meets a health check that is starting, which `docker pause` does not survive."""
+    """A freeze ends even if it meets a starting health check, and holds the lab's probes back."""
     check = {"test": ["CMD", "true"], "interval": "10ms"}
     copy_of_election(folder, json.dumps({"services": {"app": {"healthcheck": check}}}))
     freezes = ",".join(["freeze-instance"] * 4)
-    command = f"timeout 10m {ELECTION} --compose more.yml --scenario {freezes}"
+    has_gap = shlex.quote("awk 'NR > 1 && $1 > last + 4 {gap = 1} {last = $1} END {exit !gap}' /at")
+    probes = f"--ready 'date +%s >>/at' --verify {has_gap}"
+    command = f"timeout 10m {ELECTION} --compose more.yml --scenario {freezes} {probes}"
     assert "Passed: 4 failovers" in run(command, folder, 0, PROGRAM="careful")
+
+
+def refused_freezer(folder):
+    """An engine that forbids --pid=host loses only the freeze."""
+    copy_of_election(folder)
+    refuse = 'case "$*" in *--pid=host*) echo forbidden >&2; exit 125;; esac'
+    (folder / "docker").write_text(f'#!/bin/sh\n{refuse}\nexec {shutil.which("docker")} "$@"\n')
+    (folder / "docker").chmod(0o755)
+    command = f"PATH={folder}:$PATH PROGRAM=careful {ELECTION} --scenario"
+    assert "leave freeze-instance out" in run(f"{command} freeze-instance", folder, 75)
+    assert "Passed: 1 failover" in run(f"{command} kill-instance", folder, 0)
 
 
 def lost_container(folder):
@@ -257,4 +271,4 @@ for alone in [bad_input, interruptions, busy_health_check, own_members, patroni,
     in_own_folder(alone)
 with ThreadPoolExecutor(3) as pool:
     walks = [careful_service, readme, exiting_service, lost_container, redis, beside_the_original]
-    list(pool.map(in_own_folder, walks))
+    list(pool.map(in_own_folder, [*walks, refused_freezer]))

@@ -18,8 +18,8 @@ ELECTION = ROOT / "examples/lab/election"
 CARELESS = "services:\n" + "".join(
     f"  app{number}: {{command: [python3, /careless.py]}}\n" for number in (1, 2)
 )
-# A thawed Patroni that acts on its stale cache puts the leader key without a condition. The
-# successor's rows are then lost in any mode, and the successor may never rejoin.
+# A thawed Patroni may put the leader key without a condition. The successor's rows are then
+# lost in any mode, and the successor may never rejoin.
 KEY_OVERWRITTEN = re.compile(r'fault 3 ends\n( {4}.*\n)*? {4}\S+ "/service/lab/leader" has lease')
 
 

@@ -8,8 +8,8 @@ use crate::lab::instance::InstanceId;
 use crate::lab::relay::{Pipe, Tunnel};
 use crate::lab::stage::Stage;
 use crate::shared::{docker, output};
-use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -24,8 +24,8 @@ const LOST_DOCKER: &str =
 /// A relay also ends with its container, whose exit docker reports within this time.
 const EXIT_REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The options of the relay that sends signals. Docker's usual security profile would forbid
-/// signals to a privileged container.
+/// The freezer runs without docker's usual security profile, because that profile allows signals
+/// only between containers that both have it.
 const FREEZER_OPTIONS: [&str; 6] = [
     "--network=none",
     "--pid=host",
@@ -34,6 +34,8 @@ const FREEZER_OPTIONS: [&str; 6] = [
     "--cap-add=KILL",
     "--security-opt=apparmor=unconfined",
 ];
+const NO_FREEZER: &str = "a freeze needs a container with --pid=host: allow that in docker, or \
+                          leave freeze-instance out of --scenario";
 
 /// The tunnel to a relay, once it is open.
 type Relay = Shared<BoxFuture<'static, Result<Tunnel, String>>>;
@@ -66,7 +68,8 @@ impl Containers {
     /// Follows the containers in `census`, which have not started yet.
     pub fn follow(stage: Arc<Stage>, project: &str, image: &str, census: Census) -> Arc<Self> {
         let freezer = Tunnel::open(relay_command(project, image, &FREEZER_OPTIONS));
-        let freezer = freezer.map(|opened| Ok(opened?.0)).boxed().shared();
+        let freezer = freezer.map_ok(|(tunnel, _)| tunnel);
+        let freezer = freezer.map_err(|why| format!("{NO_FREEZER} ({why})")).boxed().shared();
         tokio::spawn(freezer.clone());
         let containers = Arc::new(Self {
             stage,

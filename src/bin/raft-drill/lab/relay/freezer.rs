@@ -90,6 +90,7 @@ mod tests {
         let container = std::fs::read_to_string("/proc/self/cgroup").unwrap();
         let tree = Tree { root: inside[0], container };
         tree.freeze().unwrap();
+        // The test polls, because a signal takes effect only after `kill` has returned.
         let deadline = Instant::now() + Duration::from_mins(1);
         while !inside.into_iter().all(is_stopped) {
             assert!(Instant::now() < deadline, "a process still runs");
