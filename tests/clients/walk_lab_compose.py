@@ -101,7 +101,8 @@ def own_members(folder):
         "--leads 'raft-node health leader' --write 'etcdctl put n/$LAB_NUMBER $LAB_NUMBER' "
         "--read 'etcdctl get --prefix n/ --print-value-only'"
     )
-    assert re.search(r"Passed: 4 failovers.* none lost", run(command, folder, 0))
+    output = run(command, folder, 0)
+    assert re.search(r"Passed: 4 failovers.* none lost", output), output
 
 
 def patroni(folder):

@@ -1,7 +1,7 @@
 //! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
 
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::instance::{Answer, Instance, InstanceId, Life, Roster};
+use crate::lab::instance::{Answer, Instance, InstanceId, Life, Period, Roster};
 use crate::lab::record::Record;
 use crate::lab::times::Times;
 use std::ops::Range;
@@ -64,7 +64,7 @@ impl Conduct {
         Self {
             able: running.without(&frozen).without(&cut_off).without(&starting),
             ready: acting.and(&instance.ready.times(Answer::Yes, end).collect()),
-            leading: acting.and(&said(Answer::Yes)),
+            leading: acting.and(&said(Answer::Yes)).without(&backdated(record, instance)),
             proved_leading: proved.collect::<Times>().without(&doubtful),
             not_leading: Times::union([&said(Answer::No), &unable]),
             running,
@@ -72,6 +72,17 @@ impl Conduct {
             acting,
         }
     }
+}
+
+/// The times before a fault that a first "yes" of `--leads` covers only because its probe was in
+/// flight. Such a leadership counts from the fault, because a handover can be faster than a probe.
+fn backdated(record: &Record, instance: &Instance) -> Times {
+    let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
+    yes.filter_map(|Period { first, .. }| {
+        let fault = record.faults.iter().rfind(|fault| fault.from <= first.end)?;
+        (first.start < fault.from).then_some(first.start..fault.from)
+    })
+    .collect()
 }
 
 /// For each restart of the instance, the time span in which it was starting up. No span is longer

@@ -128,6 +128,19 @@ fn failover_is_tested_only_with_a_fault_of_the_leader_a_ready_standby_and_a_succ
 }
 
 #[test]
+fn probe_in_flight_at_a_fault_can_show_the_successor() {
+    let judged = |first_yes| {
+        let mut record = failover(Kind::StopInstance);
+        leads(&mut record, 1, &[(0, No), (10, Yes)]);
+        record.instances[1].leads.periods[1].first = first_yes;
+        let judgement = judge(&record, LIMIT);
+        (judgement.failovers[0].lack, judgement.takeovers[0])
+    };
+    assert_eq!(judged(9900..10_100), (None, Some(Takeover::By(second(), 0))));
+    assert_eq!(judged(9900..9999), (Some(Lack::Successor), None), "it led before the fault");
+}
+
+#[test]
 fn acknowledgements_alone_can_prove_a_failover() {
     fn share(record: &mut Record) {
         acknowledge(record, [0..10, 0..120]);
