@@ -35,6 +35,16 @@ pub(super) struct Gauges {
     pub(super) control: Gauge,
     pub(super) bulk: Gauge,
     pub(super) snapshot: Gauge,
+    /// Only a tunnel's received bytes count. The kernel of a frozen peer acknowledges forwarded
+    /// calls until its buffer is full, which can take a minute.
+    pub(super) tunnel: Gauge,
+}
+
+impl Gauges {
+    fn moved_bytes(&self) -> u64 {
+        let lanes = [&self.control, &self.bulk, &self.snapshot];
+        lanes.map(Gauge::moved_bytes).iter().sum::<u64>() + self.tunnel.received_bytes()
+    }
 }
 
 /// When the last frames of one peer came, in microseconds since the start. Zero if none came.
@@ -123,8 +133,7 @@ impl Contact {
     /// Like [`Self::silence`], but detects incoming frames by changes of the counter `frames`. This
     /// lets the caller watch a single connection.
     pub(super) async fn silence_of(&self, frames: &AtomicU64, limit: Duration) -> String {
-        let Gauges { control, bulk, snapshot } = &self.gauges;
-        let moved = || [control, bulk, snapshot].map(Gauge::moved_bytes).iter().sum();
+        let moved = || self.gauges.moved_bytes();
         wait_for_stall(|| frames.load(Ordering::Relaxed), moved, limit).await;
         format!("the peer has been silent for {limit:?}")
     }

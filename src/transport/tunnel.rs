@@ -28,7 +28,7 @@ use super::{Inbox, dial};
 
 /// How often a tunnel checks that a control connection with its peer is still open.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the peer may be silent before the tunnel is closed. This exceeds the control
+/// How long the caller may be silent before the callee closes the tunnel. This exceeds the control
 /// connection's default timeout, because heavy tunnel traffic can delay that connection's frames.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
@@ -64,7 +64,7 @@ impl<I: Inbox> tunnel_server::Tunnel for TunnelService<I> {
         let peer = self.callers.proven_member(&connection, &metadata, hello.route.as_ref())?;
         let route = Some(self.peers.route(peer.id));
         let (writer, outbound) = tunnel::outbound();
-        let end = tunnel::end(inbound(&self.peers, peer, frames), writer);
+        let end = tunnel::end(inbound(&self.peers, peer.id, frames, loss_of_caller(peer)), writer);
         self.accepted.try_send(end).or(Err(Status::unavailable(
             "this member cannot accept a tunnel to its client port now",
         )))?;
@@ -84,7 +84,8 @@ pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     let peer = peer.ok_or(io::ErrorKind::NotConnected)?;
     let endpoint = dial::for_streams(config, peer.addr().ok_or(io::ErrorKind::NotConnected)?);
     let endpoint = endpoint.map_err(io::Error::other)?;
-    let dialer = config.dialer.to_member(member.get());
+    let gauge = peer.contact.gauges.tunnel.clone();
+    let dialer = config.dialer.to_member(member.get()).with_gauge(gauge);
     let channel = dialer.connect(&endpoint, config.dial_timeout).await.map_err(io::Error::other)?;
     let route = Some(peers.route(member));
     let (writer, outbound) = tunnel::outbound();
@@ -92,33 +93,49 @@ pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     let request = peers.signed(frames.map(move |data| TunnelFrame { route, data }));
     let response = timeout(config.dial_timeout, TunnelClient::new(channel).open(request)).await?;
     let frames = response.map_err(io::Error::other)?.into_inner();
-    Ok(tunnel::end(inbound(peers, peer, frames), writer))
+    Ok(tunnel::end(inbound(peers, member, frames, loss_of_callee(peer)), writer))
 }
 
-/// Converts the `frames` from `peer` to a byte stream. The stream ends when the control connections
-/// to the peer close or fall silent. Pings on the tunnel's own connection could not detect a dead
-/// peer, because they would queue behind the data.
-fn inbound(
-    peers: &Peers,
-    peer: Arc<Peer>,
-    frames: Streaming<TunnelFrame>,
-) -> BoxStream<'static, io::Result<Bytes>> {
-    let decoder = Decoder { cluster: peers.config.cluster, me: peers.config.me, peer: peer.id };
-    let loss = async move {
-        let disconnection = async {
-            while peer.is_reached() && !peer.is_removed() {
-                sleep(CONTACT_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = disconnection => {}
-            _ = peer.contact.silence(SILENCE_MAX) => {}
+/// Resolves when the transport drops its control connection to `callee`. The callee's own
+/// connection to this member proves nothing, because it stays open while the callee is frozen.
+async fn loss_of_callee(callee: Arc<Peer>) {
+    while callee.is_connected() && !callee.is_removed() {
+        sleep(CONTACT_INTERVAL).await;
+    }
+}
+
+/// Resolves when both control connections with `caller` have closed or fallen silent. Either
+/// connection is enough, because this member may be unable to dial the caller.
+async fn loss_of_caller(caller: Arc<Peer>) {
+    let disconnection = async {
+        while caller.is_reached() && !caller.is_removed() {
+            sleep(CONTACT_INTERVAL).await;
         }
     };
+    tokio::select! {
+        () = disconnection => {}
+        _ = caller.contact.silence(SILENCE_MAX) => {}
+    }
+}
+
+/// Converts the `frames` from `peer` to a byte stream, which lasts until `loss` resolves. Pings on
+/// the tunnel's own connection could not detect a dead peer, because they would queue behind the
+/// data.
+///
+/// The stream always ends with an error. After an orderly end, HTTP/2 would wait until it has
+/// written its last frames, which a frozen peer never reads.
+fn inbound(
+    peers: &Peers,
+    peer: NodeId,
+    frames: Streaming<TunnelFrame>,
+    loss: impl Future<Output = ()> + Send + 'static,
+) -> BoxStream<'static, io::Result<Bytes>> {
+    let decoder = Decoder { cluster: peers.config.cluster, me: peers.config.me, peer };
     let data = move |frame: Result<TunnelFrame, Status>| {
         let TunnelFrame { route, data } = frame.map_err(io::Error::other)?;
         decoder.admit(route.as_ref()).map_err(io::Error::other)?;
         Ok(data)
     };
-    frames.map(data).take_until(loss).boxed()
+    let end = stream::iter([Err(io::ErrorKind::ConnectionAborted.into())]);
+    frames.map(data).take_until(loss).chain(end).boxed()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 use crate::os::sync::MutexExt;
-use crate::os::tcp::tcp_bytes;
+use crate::os::tcp::{TcpBytes, tcp_bytes};
 
 /// `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so long.
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);
@@ -32,8 +32,16 @@ impl Gauge {
     /// The bytes that the other host has acknowledged or sent. Zero if the connection has ended, or
     /// the system has no such count. Takes a few system calls.
     pub(crate) fn moved_bytes(&self) -> u64 {
-        let ends = *self.0.locked();
-        let tcp = ends.and_then(|(local, remote)| tcp_bytes(local, remote));
-        tcp.map_or(0, |tcp| tcp.acknowledged + tcp.received)
+        self.counts().map_or(0, |tcp| tcp.acknowledged + tcp.received)
+    }
+
+    /// Like [`Self::moved_bytes`], but only the bytes that the other host has sent.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.counts().map_or(0, |tcp| tcp.received)
+    }
+
+    fn counts(&self) -> Option<TcpBytes> {
+        let (local, remote) = (*self.0.locked())?;
+        tcp_bytes(local, remote)
     }
 }
