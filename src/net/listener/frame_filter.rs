@@ -19,7 +19,7 @@ use super::authority::AuthorityFilter;
 
 /// The first bytes of a connection with HTTP/2.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD_BYTES: usize = 9;
+pub(super) const FRAME_HEAD_BYTES: usize = 9;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -51,15 +51,17 @@ const PRIORITY_BYTES: usize = 5;
 
 /// The head of a frame.
 #[derive(Clone, Copy, Debug)]
-struct Head {
-    length: usize,
-    kind: u8,
+pub(super) struct Head {
+    pub(super) length: usize,
+    pub(super) kind: u8,
     flags: u8,
     stream: [u8; 4],
 }
 
 impl Head {
-    fn decode([high, middle, low, kind, flags, stream @ ..]: [u8; FRAME_HEAD_BYTES]) -> Self {
+    pub(super) fn decode(
+        [high, middle, low, kind, flags, stream @ ..]: [u8; FRAME_HEAD_BYTES],
+    ) -> Self {
         Self { length: u32::from_be_bytes([0, high, middle, low]) as usize, kind, flags, stream }
     }
 

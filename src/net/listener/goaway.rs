@@ -6,6 +6,9 @@
 //!
 //! Every call must pass [`GoAway::accept`] before it has an effect. Otherwise the client could
 //! retry a write that has already been executed.
+//!
+//! hyper does not know of this frame, and sends its own `GOAWAY`s when the member stops. These must
+//! not name a later stream, so they pass through a [`LastStreamCap`].
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,6 +17,8 @@ use std::task::Context;
 use bytes::BufMut;
 use futures_util::task::AtomicWaker;
 use tokio::sync::watch;
+
+use super::frame_filter::{FRAME_HEAD_BYTES, Head};
 
 const FRAME_TYPE: u8 = 7;
 const NO_ERROR: u32 = 0;
@@ -93,6 +98,50 @@ impl GoAway {
             frame.written_bytes.send_modify(|written| *written += bytes);
         }
     }
+
+    /// The cap for the frames that follow this `GOAWAY`.
+    pub(super) fn cap(&self) -> LastStreamCap {
+        LastStreamCap::new(self.last_accepted.load(Ordering::Acquire) & !FINAL)
+    }
+}
+
+/// Follows the outgoing frames from a frame boundary on, and makes each `GOAWAY` among them repeat
+/// the last stream of the first. gRPC for Go closes a connection, with its open calls, if that id
+/// grows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastStreamCap {
+    last_stream: [u8; 4],
+    head: [u8; FRAME_HEAD_BYTES],
+    /// How many bytes of the current frame have passed, including its head.
+    passed_bytes: usize,
+}
+
+impl LastStreamCap {
+    fn new(last_stream: u32) -> Self {
+        let head = [0; FRAME_HEAD_BYTES];
+        Self { last_stream: last_stream.to_be_bytes(), head, passed_bytes: 0 }
+    }
+
+    /// Passes the next outgoing `bytes`, and overwrites the last stream ids in them.
+    pub(super) fn apply(&mut self, mut bytes: &mut [u8]) {
+        while let Some(byte) = bytes.first_mut() {
+            let mut step = 1;
+            if let Some(at) = self.passed_bytes.checked_sub(FRAME_HEAD_BYTES) {
+                let Head { kind, length, .. } = Head::decode(self.head);
+                match self.last_stream.get(at).filter(|_| kind == FRAME_TYPE) {
+                    Some(capped) => *byte = *capped,
+                    None => step = bytes.len().min(length - at),
+                }
+            } else {
+                self.head[self.passed_bytes] = *byte;
+            }
+            bytes = &mut bytes[step..];
+            self.passed_bytes += step;
+            if self.passed_bytes == FRAME_HEAD_BYTES + Head::decode(self.head).length {
+                self.passed_bytes = 0;
+            }
+        }
+    }
 }
 
 fn encode(last_stream: u32, reason: &str) -> Vec<u8> {
@@ -127,5 +176,22 @@ mod tests {
         assert_eq!(sending.as_mut().now_or_never(), None);
         goaway.advance(1);
         assert_eq!((sending.now_or_never(), goaway.unwritten()), (Some(()), None));
+    }
+
+    #[test]
+    fn later_goaways_repeat_the_last_stream_and_other_frames_pass_unchanged() {
+        let empty_settings = vec![0, 0, 0, 4, 1, 0, 0, 0, 0];
+        let lookalike = encode(9, "");
+        let data = [&[0, 0, lookalike.len() as u8, 0, 0, 0, 0, 0, 1], &lookalike[..]].concat();
+        let frames = |[first, second]: [u32; 2]| {
+            [data.clone(), encode(first, ""), empty_settings.clone(), encode(second, "why")]
+                .concat()
+        };
+        let written = frames([u32::MAX >> 1, 7]);
+        for piece_bytes in 1..=written.len() {
+            let (mut cap, mut bytes) = (LastStreamCap::new(5), written.clone());
+            bytes.chunks_mut(piece_bytes).for_each(|piece| cap.apply(piece));
+            assert_eq!(bytes, frames([5, 5]), "in pieces of {piece_bytes}");
+        }
     }
 }

@@ -24,6 +24,7 @@ use crate::net::tunnel::Tunnel;
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
+use super::goaway::LastStreamCap;
 use super::timers::{PEER_PINGED_AFTER, PingLimit, PingTimer, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
 
@@ -69,6 +70,9 @@ impl Timeouts {
 const SLOW_READ_BYTES: usize = 1 << 10;
 const SLOW_READ_PAUSE: Duration = Duration::from_millis(1);
 
+/// The most bytes that one write copies for a [`LastStreamCap`].
+const CAPPED_BYTES_MAX: usize = 64 << 10;
+
 // TCP keepalive.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -96,6 +100,8 @@ pub struct Connection<I> {
     is_flushing: bool,
     /// Whether a `GOAWAY` is partly written. Nothing else may be written until it is complete.
     is_within_goaway: bool,
+    /// Rewrites what hyper writes after that `GOAWAY`.
+    last_stream_cap: Option<LastStreamCap>,
     /// Delays the server's HTTP/2 handshake, so that gRPC clients send no calls yet.
     handshake_pause: Option<Pin<Box<Sleep>>>,
     ping: Option<PingTimer>,
@@ -164,6 +170,7 @@ impl<I> Connection<I> {
             unread: None,
             is_flushing: false,
             is_within_goaway: false,
+            last_stream_cap: None,
             handshake_pause: None,
             ping: None,
             timeouts,
@@ -379,6 +386,7 @@ impl<I> Connection<I> {
     fn poll_goaway(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest) = self.slot.client_connection().goaway.unwritten() {
             self.is_within_goaway = true;
+            self.last_stream_cap = Some(self.slot.client_connection().goaway.cap());
             let polled = Pin::new(&mut self.stream).poll_write(cx, rest);
             match ready!(self.written(polled, cx))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -387,6 +395,26 @@ impl<I> Connection<I> {
         }
         self.is_within_goaway = false;
         Poll::Ready(Ok(()))
+    }
+
+    /// Writes the start of `slices` through `cap`.
+    fn poll_write_capped(
+        &mut self,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+        mut cap: LastStreamCap,
+    ) -> Poll<io::Result<usize>> {
+        let mut bytes = Vec::new();
+        for slice in slices {
+            bytes.extend_from_slice(&slice[..slice.len().min(CAPPED_BYTES_MAX - bytes.len())]);
+        }
+        // A copy of the cap rewrites the bytes, because the socket may take only some of them.
+        { cap }.apply(&mut bytes);
+        let polled = Pin::new(&mut self.stream).poll_write(cx, &bytes);
+        let written_bytes = ready!(self.written(polled, cx))?;
+        cap.apply(&mut bytes[..written_bytes]);
+        self.last_stream_cap = Some(cap);
+        Poll::Ready(Ok(written_bytes))
     }
 
     fn poll_may_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -468,6 +496,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_may_write(cx))?;
+        if let Some(cap) = self.last_stream_cap {
+            return self.poll_write_capped(cx, &[IoSlice::new(bytes)], cap);
+        }
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.written(polled, cx)
     }
@@ -478,6 +509,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_may_write(cx))?;
+        if let Some(cap) = self.last_stream_cap {
+            return self.poll_write_capped(cx, slices, cap);
+        }
         let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.written(polled, cx)
     }

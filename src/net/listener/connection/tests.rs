@@ -84,6 +84,31 @@ async fn connection_times_out_when_the_client_stops_reading() {
     assert_eq!(connection.slot.counts().timed_out.get(), 1, "the timeout is counted once");
 }
 
+#[tokio::test]
+async fn goaway_of_a_stop_is_capped_only_after_an_earlier_goaway() {
+    use futures_util::FutureExt;
+
+    let goaway = |last_stream: u32| {
+        [&[0, 0, 8, 7, 0, 0, 0, 0, 0][..], &last_stream.to_be_bytes(), &[0; 4]].concat()
+    };
+    let of_a_stop = goaway(u32::MAX >> 1);
+    let (mut connection, mut client) = connected().await;
+    connection.write_all(&of_a_stop).await.expect("written");
+    let refusal = Arc::clone(&connection.slot.client_connection().goaway);
+    refusal.set_newest_stream(1);
+    assert!(refusal.accept(refusal.arrival()));
+    assert_eq!(refusal.send("").now_or_never(), None);
+    connection.flush().await.expect("written");
+    connection.write_all(&of_a_stop).await.expect("written");
+    let (start, rest) = of_a_stop.split_at(11);
+    let slices = [IoSlice::new(start), IoSlice::new(rest)];
+    assert_eq!(connection.write_vectored(&slices).await.expect("written"), of_a_stop.len());
+    drop(connection);
+    let mut received = Vec::new();
+    client.read_to_end(&mut received).await.expect("read");
+    assert_eq!(received, [of_a_stop, goaway(1), goaway(1), goaway(1)].concat());
+}
+
 #[tokio::test(start_paused = true)]
 async fn flush_to_a_client_that_does_not_read_times_out() {
     let (mut connection, _client) = connected().await;
