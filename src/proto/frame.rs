@@ -76,6 +76,17 @@ impl MessageCounter {
         self.left == 0 && self.head.is_empty()
     }
 
+    /// Consumes `data` up to the end of the current message, and returns how many bytes that took.
+    pub(crate) fn finish(&mut self, data: &[u8]) -> usize {
+        let mut taken = 0;
+        while taken < data.len() && !self.is_between_messages() {
+            let step = self.left.clamp(1, data.len() - taken);
+            self.take(&data[taken..taken + step]);
+            taken += step;
+        }
+        taken
+    }
+
     /// Consumes the next piece of the stream. Returns how many frame headers it completes.
     pub(crate) fn take(&mut self, mut data: &[u8]) -> u64 {
         let mut count = 0;
@@ -129,6 +140,18 @@ mod tests {
             let mut counter = MessageCounter::default();
             let count: u64 = bytes.chunks(piece).map(|piece| counter.take(piece)).sum();
             assert_eq!((count, counter.left), (4, 0), "in pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn grpc_message_counter_finishes_exactly_the_current_message() {
+        let message = encode(&vec![7_u8; 3]);
+        let bytes = message.repeat(2);
+        for begun in 0..=message.len() {
+            let mut counter = MessageCounter::default();
+            counter.take(&bytes[..begun]);
+            let expected = (message.len() - begun) % message.len();
+            assert_eq!(counter.finish(&bytes[begun..]), expected, "after {begun} bytes");
         }
     }
 }

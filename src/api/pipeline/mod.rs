@@ -25,6 +25,7 @@ pub(super) mod methods;
 mod needs;
 pub(super) mod observer;
 pub(super) mod origin;
+mod pipe;
 mod reconnects;
 mod request_body;
 pub(super) mod response_body;

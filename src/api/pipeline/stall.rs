@@ -12,7 +12,7 @@ use crate::handlers::{STALL_MAX, STALL_TIMEOUT};
 use crate::net::listener::{Direction, Progress, Traffic};
 
 /// The minimum time between two checks of the connection's progress.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Stall {

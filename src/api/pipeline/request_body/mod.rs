@@ -33,7 +33,7 @@ pub(super) const NO_MEMORY: &str = "request memory exhausted (RAFT_REQUEST_MEMOR
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Messages up to this size need no extra reservation: each request's base reservation covers them.
-const SMALL_BYTES: usize = 4 << 10;
+pub(super) const SMALL_BYTES: usize = 4 << 10;
 
 /// How many messages a client sends in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
