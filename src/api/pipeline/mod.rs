@@ -15,6 +15,7 @@
 mod answer;
 pub(super) mod audit;
 mod batching;
+pub(super) mod budgets;
 mod compression;
 mod diversion;
 mod failover;

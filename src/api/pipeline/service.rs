@@ -2,8 +2,7 @@
 //! memory, and passes it to the router.
 //!
 //! A request takes memory before its content is known: for its stream, its headers, and the message
-//! that is arriving. A client can hold that memory indefinitely, so all of it is counted. Streams
-//! and unary requests have separate budgets, so a client with many watches can still write.
+//! that is arriving. A client can hold that memory indefinitely, so all of it is counted.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -23,19 +22,16 @@ use crate::api::NAME_BYTES_MAX;
 use crate::api::etcd::context::traffic_of;
 use crate::net::budget::{Exhausted, FairBudget, Held};
 use crate::net::listener::{ClientConnection, RequestGuard};
-use crate::telemetry::metrics::{ClientTraffic, Metrics, RequestMetrics, RpcKind};
+use crate::telemetry::metrics::{ClientTraffic, Metrics, RpcKind};
 
 use super::answer::MultiplexFuture;
+use super::budgets::RequestBudgets;
 use super::compression::Encoding;
 use super::json_lines::whole_lines;
 use super::methods::{LONG, METHODS, SMALL};
 use super::origin::{self, Names};
 use super::request_body::{Arriving, BodyDelivery, Memory, NO_MEMORY, RequestKind, UntilAnswered};
 use super::router::{Multiplexer, Route};
-
-/// The default memory budget for unary calls, and separately for streams. It is enough for all
-/// requests of one connection.
-const BUDGET_BYTES: usize = 256 << 20;
 
 /// The fixed memory overhead of a request, excluding its headers and its message. The value was
 /// measured with idle streams.
@@ -55,10 +51,6 @@ fn has_grpc_type(headers: &HeaderMap) -> bool {
 fn header_bytes(headers: &HeaderMap) -> usize {
     const OVERHEAD_BYTES: usize = 32;
     headers.iter().map(|(name, value)| name.as_str().len() + value.len() + OVERHEAD_BYTES).sum()
-}
-
-fn budget(bytes: usize, metrics: RequestMetrics) -> Arc<FairBudget> {
-    Arc::new(FairBudget::new(bytes, bytes / 2).counted_in(metrics.memory_bytes, metrics.refused))
 }
 
 /// The name of the JSON gateway call at `path`, such as `kv/put`. `None` for a path outside the
@@ -98,26 +90,27 @@ const JSON_STREAMS: [&str; 4] =
 pub struct ClientService {
     pub(super) multiplexer: Multiplexer,
     names: Arc<Names>,
-    calls: Arc<FairBudget>,
-    streams: Arc<FairBudget>,
+    budgets: RequestBudgets,
     traffic: Arc<ClientTraffic>,
 }
 
 impl ClientService {
     /// Wraps `multiplexer` in the request checks. `names` are the host names allowed for browsers.
     pub(crate) fn new(multiplexer: Multiplexer, names: Names) -> Self {
-        let [calls, streams] = [(); 2].map(|()| budget(BUDGET_BYTES, RequestMetrics::default()));
-        Self { multiplexer, names: Arc::new(names), calls, streams, traffic: Arc::default() }
+        let (budgets, traffic) = (RequestBudgets::default(), Arc::default());
+        Self { multiplexer, names: Arc::new(names), budgets, traffic }
     }
 
     /// Sets the memory budgets of unary calls and of streams. Reports both, and the traffic of
     /// calls, in `metrics`.
     #[must_use]
     pub fn with_memory(self, bytes: u64, metrics: &Metrics) -> Self {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let calls = budget(bytes, metrics.calls.clone());
-        let streams = budget(bytes, metrics.streams.clone());
-        Self { calls, streams, traffic: Arc::clone(&metrics.client_traffic), ..self }
+        self.with_budgets(RequestBudgets::new(bytes, metrics), metrics)
+    }
+
+    /// Like [`with_memory`](Self::with_memory), for budgets that the forwarder shares.
+    pub(crate) fn with_budgets(self, budgets: RequestBudgets, metrics: &Metrics) -> Self {
+        Self { budgets, traffic: Arc::clone(&metrics.client_traffic), ..self }
     }
 
     /// Serves a request. If `connection` is `None`, its memory and traffic are not counted.
@@ -158,7 +151,7 @@ impl ClientService {
         } else {
             let encoding = Encoding::take(request.headers_mut())
                 .map_err(|status| Box::new(status.into_http()))?;
-            let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
+            let budget = self.budgets.of(kind);
             check_metadata(header_bytes, budget).map_err(|status| Box::new(status.into_http()))?;
             // Also keep a compressed message's memory reserved until the response. Such a message
             // is cheap to send, but may be large once decompressed.
@@ -168,7 +161,7 @@ impl ClientService {
         let (mut admitted, mut memory) = (None, None);
         if let Some(connection) = connection {
             let message = keeps_message.then(UntilAnswered::default);
-            let mut held = self.reservation(connection, kind);
+            let mut held = self.budgets.reservation(connection, kind);
             // Count the headers twice: in memory, short headers take double their HTTP/2 size.
             held.resize(REQUEST_BYTES + 2 * header_bytes).map_err(|Exhausted| no_memory(route))?;
             let call = (route == Route::Http).then(|| json_call(request.uri().path())).flatten();
@@ -176,12 +169,13 @@ impl ClientService {
             admitted = Some(Admitted {
                 is_grpc: route != Route::Http,
                 traffic: (route != Route::Http || call.is_some()).then(|| self.traffic.clone()),
-                lines: lines.map(|_| self.reservation(connection, RequestKind::Stream)),
+                lines: lines.map(|_| self.budgets.reservation(connection, RequestKind::Stream)),
                 _count: connection.begin_request(),
                 _memory: held,
                 _message: message.clone(),
             });
-            memory = Some(Memory::new(self.reservation(connection, kind), bytes_max, message));
+            memory =
+                Some(Memory::new(self.budgets.reservation(connection, kind), bytes_max, message));
         }
         let traffic = admitted.as_ref().and_then(|admitted| admitted.traffic.clone());
         let arriving = |body| {
@@ -194,11 +188,10 @@ impl ClientService {
         Ok(ClientServiceFuture::Served { answer, admitted })
     }
 
-    fn reservation(&self, connection: &ClientConnection, kind: RequestKind) -> Held {
-        match kind {
-            RequestKind::Single => Held::empty(&self.calls, &connection.calls),
-            RequestKind::Stream => Held::empty(&self.streams, &connection.streams),
-        }
+    /// An empty reservation in the budget of the gRPC method at `path`.
+    pub(super) fn reservation_for(&self, path: &str, connection: &ClientConnection) -> Held {
+        let (_, kind) = kinds(Route::of_grpc(path), path);
+        self.budgets.reservation(connection, kind)
     }
 }
 
