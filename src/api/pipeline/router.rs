@@ -186,6 +186,7 @@ impl Shared {
             Ok(Some(upstream)) => {
                 let client = ForwardedClient {
                     address: connection.and_then(ClientConnection::address),
+                    connection: connection.map_or(0, ClientConnection::id),
                     certificate_name: connection
                         .and_then(ClientConnection::certificate_name)
                         .map(|name| name.to_string()),

@@ -35,7 +35,7 @@ pub struct ClientConnection {
     certificate: Option<PresentedCertificate>,
     address: Option<SocketAddr>,
     pub(crate) goaway: Arc<GoAway>,
-    /// The original client, if this connection is a tunnel from another member.
+    /// The original client, if another member has forwarded the call.
     forwarded: Option<Arc<ForwardedClient>>,
 }
 
@@ -43,6 +43,9 @@ pub struct ClientConnection {
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(crate) struct ForwardedClient {
     pub(crate) address: Option<SocketAddr>,
+    /// The [`ClientConnection::id`] at the forwarding member.
+    #[serde(default)]
+    pub(crate) connection: usize,
     /// See [`ClientConnection::certificate_name`].
     pub(crate) certificate_name: Option<String>,
     pub(crate) uses_json: bool,
@@ -82,7 +85,7 @@ impl ClientConnection {
         Self { certificate, ..self }
     }
 
-    /// Makes this tunnel connection report the address and identity of the forwarded `client`.
+    /// Makes this connection report the address and identity of the forwarded `client`.
     pub(crate) fn on_behalf_of(self, client: ForwardedClient) -> Self {
         Self { address: client.address, forwarded: Some(Arc::new(client)), ..self }
     }

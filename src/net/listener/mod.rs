@@ -9,6 +9,8 @@
 //! 5. `timers` restart whenever `traffic` shows progress, so a slow client does not time out.
 //! 6. If memory runs out, `shedding` closes the connections that hold the most.
 //! 7. If this member cannot serve, `goaway` makes the client switch to another member.
+//!
+//! A client that another member has accepted passes through `forwarded` and `shedding` only.
 
 mod accept;
 mod authority;
@@ -17,6 +19,7 @@ mod connection;
 mod connections;
 mod descriptors;
 mod flood_control;
+mod forwarded;
 mod frame_filter;
 mod goaway;
 mod port_log;
@@ -32,6 +35,7 @@ pub use client_connection::{ClientConnection, RequestGuard};
 pub(crate) use connection::Connection;
 pub(crate) use connections::{ConnectionSlot, Connections};
 pub(crate) use descriptors::{ConnectionLimits, raise_descriptor_limit};
+pub(crate) use forwarded::ForwardedConnections;
 pub(crate) use goaway::Arrival;
 pub(crate) use shedding::Shortage;
 pub(crate) use socket::{Encryption, Socket};

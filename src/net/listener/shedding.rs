@@ -4,9 +4,11 @@
 //! that is safe with thousands of connections would slow every connection down (ADR 43).
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use super::client_connection::ClientConnection;
-use super::connections::Connections;
+use super::connections::{ConnectionState, Connections};
+use super::forwarded::ForwardedConnection;
 
 /// How much memory connections have to give up.
 #[derive(Clone, Copy, Debug)]
@@ -29,18 +31,45 @@ impl Connections {
         shortage: Shortage,
         more_bytes: impl Fn(&ClientConnection) -> u64,
     ) -> bool {
-        let holders = self.all().into_iter().map(|state| {
-            let client = &state.client;
+        let direct = self.all().into_iter().map(Holder::Direct);
+        let forwarded = self.forwarded.all().into_iter().map(Holder::Forwarded);
+        let holders = direct.chain(forwarded).map(|holder| {
+            let client = holder.client();
             let socket_bytes =
                 if shortage.counts_sockets { client.traffic.socket_bytes() } else { 0 };
             let bytes = client.held_bytes() + socket_bytes + more_bytes(client);
-            (state, bytes)
+            (holder, bytes)
         });
         let chosen = choose(holders.collect(), shortage);
-        for state in &chosen {
-            state.shed();
+        for holder in &chosen {
+            holder.shed();
         }
         !chosen.is_empty()
+    }
+}
+
+enum Holder {
+    Direct(Arc<ConnectionState>),
+    Forwarded(Arc<ForwardedConnection>),
+}
+
+impl Holder {
+    fn client(&self) -> &ClientConnection {
+        match self {
+            Self::Direct(state) => &state.client,
+            Self::Forwarded(connection) => &connection.client,
+        }
+    }
+
+    fn shed(&self) {
+        match self {
+            Self::Direct(state) => state.shed(),
+            Self::Forwarded(connection) if connection.shed.is_cancelled() => {}
+            Self::Forwarded(connection) => {
+                connection.client.traffic.report_shed();
+                connection.shed.cancel();
+            }
+        }
     }
 }
 
@@ -65,6 +94,8 @@ fn choose<T>(mut holders: Vec<(T, u64)>, shortage: Shortage) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::listener::ForwardedClient;
+    use crate::telemetry::metrics::PortMetrics;
 
     fn chosen(missing_bytes: u64, granted_bytes: u64) -> String {
         let holders = vec![('a', 1), ('b', 50), ('c', 9), ('d', 40)];
@@ -81,5 +112,18 @@ mod tests {
     #[test]
     fn memory_shortage_closes_connections_only_while_they_exceed_their_guaranteed_total() {
         assert_eq!([100, 99, 10].map(|granted| chosen(1000, granted)), ["", "b", "bd"]);
+    }
+
+    #[test]
+    fn memory_shortage_ends_the_calls_of_one_forwarded_client_and_spares_the_others() {
+        let port = Connections::new("clients", 1, PortMetrics::default());
+        let [greedy, modest] = [1, 2].map(|connection| {
+            port.forwarded.of(&ForwardedClient { connection, ..ForwardedClient::default() })
+        });
+        let bytes =
+            |client: &ClientConnection| if client.id() == greedy.client.id() { 9 } else { 1 };
+        let shortage = Shortage { missing_bytes: 5, granted_bytes: 0, counts_sockets: true };
+        assert!(port.shed(shortage, bytes));
+        assert!(greedy.shed.is_cancelled() && !modest.shed.is_cancelled());
     }
 }

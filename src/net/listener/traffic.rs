@@ -27,6 +27,9 @@ pub(crate) struct Traffic(Option<Arc<Shared>>);
 struct Shared {
     log: Arc<PortLog>,
     sender: Option<IpAddr>,
+    /// Whether the socket is at another member, which alone can tell a slow client from a stalled
+    /// one. Such a connection always counts as making progress.
+    is_forwarded: bool,
     /// The local and the remote address, as the socket reports them.
     ends: OnceLock<(SocketAddr, SocketAddr)>,
     /// Bytes written and read by this process. Used where the kernel provides no counts.
@@ -56,9 +59,19 @@ pub(crate) enum Close {
 
 impl Traffic {
     pub(super) fn new(log: Arc<PortLog>, sender: Option<IpAddr>) -> Self {
+        Self::of(log, sender, false)
+    }
+
+    /// The traffic of a client that another member has accepted.
+    pub(super) fn forwarded(log: Arc<PortLog>, sender: Option<IpAddr>) -> Self {
+        Self::of(log, sender, true)
+    }
+
+    fn of(log: Arc<PortLog>, sender: Option<IpAddr>, is_forwarded: bool) -> Self {
         Self(Some(Arc::new(Shared {
             log,
             sender,
+            is_forwarded,
             ends: OnceLock::new(),
             written_bytes: AtomicU64::new(0),
             read_bytes: AtomicU64::new(0),
@@ -123,6 +136,11 @@ impl Traffic {
             Close::ProtocolError => counts.protocol_errors.inc(),
         };
         shared.log.warn(shared.sender, "closed a connection", Some(why.to_string()));
+    }
+
+    pub(super) fn report_shed(&self) {
+        let why = "the member is near its memory limit, and this connection uses the most memory";
+        self.report_close(Close::Shed, &why);
     }
 
     /// Counts and logs the `error` with which hyper or h2 closed a connection. I/O errors are
@@ -200,7 +218,7 @@ impl Progress {
         if has_advanced {
             self.seen_bytes = bytes;
         }
-        has_advanced
+        has_advanced || shared.is_forwarded
     }
 }
 

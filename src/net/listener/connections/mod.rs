@@ -30,8 +30,9 @@ use crate::telemetry::metrics::PortMetrics;
 
 use super::client_connection::ClientConnection;
 use super::descriptors::ConnectionLimits;
+use super::forwarded::ForwardedConnections;
 use super::port_log::{LOG_INTERVAL, PortLog};
-use super::traffic::{Close, Traffic};
+use super::traffic::Traffic;
 
 /// How many connections a full port samples when it picks an idle one to evict. The sample is large
 /// enough to contain one of the longest-idle connections.
@@ -73,6 +74,7 @@ pub struct Connections {
     requests_max: u32,
     began: Instant,
     table: Mutex<Table>,
+    pub(super) forwarded: ForwardedConnections,
     frames: Mutex<TokenBucket>,
     /// The number of connections with an unfinished header block.
     unfinished_headers: AtomicUsize,
@@ -124,8 +126,10 @@ pub(super) struct ConnectionState {
 impl Connections {
     /// Creates a table with `max` slots. `port` is the port's name in the log.
     pub fn new(port: &'static str, max: usize, counts: PortMetrics) -> Self {
+        let log = Arc::new(PortLog::new(port, counts));
         Self {
-            log: Arc::new(PortLog::new(port, counts)),
+            forwarded: ForwardedConnections::new(Arc::clone(&log)),
+            log,
             max,
             spare_max: 0,
             per_address_max: usize::MAX,
@@ -371,9 +375,7 @@ impl Table {
 impl ConnectionState {
     pub(super) fn shed(&self) {
         if !self.is_shed.swap(true, Ordering::Relaxed) {
-            let why =
-                "the member is near its memory limit, and this connection uses the most memory";
-            self.client.traffic.report_close(Close::Shed, &why);
+            self.client.traffic.report_shed();
         }
         self.close();
     }
