@@ -306,11 +306,11 @@ impl Clients {
         let (rpcs, schemes) = (Arc::clone(&metrics.rpcs), schemes(config));
         let logs = call_logs(config, traces.clone())?;
         let accepted = acceptance::wait(handle.clone(), Arc::clone(&calls) as _);
-        let forwarder = api::Forwarder::default();
-        runtime.spawn(forwarder.clone().run(operations.clone(), calls));
+        let budgets = api::RequestBudgets::new(config.client_limits.request_memory_bytes, metrics);
+        let forwarder = api::Forwarder::start(&runtime, operations.clone(), calls, budgets.clone());
         let service =
             api::forwarding_service(operations, Some(forwarder), http, rpcs, names, schemes, logs)
-                .with_memory(config.client_limits.request_memory_bytes, metrics);
+                .with_budgets(budgets, metrics);
         addresses.log(config, identity);
         let clients = addresses.clients.into_iter().map(|(address, _)| address).collect();
         runtime.spawn(readiness::announce(config, handle, clients));

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::handlers::{Error, Server};
 
-use super::forwarder::{Forwarder, Upstream};
+use super::forwarding::{Forwarder, Upstream};
 use super::methods::{LEARNER, Method};
 use super::needs::Needs;
 

@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -22,8 +23,8 @@ use crate::net::listener::{
 use crate::net::tunnel::Tunnel;
 
 use super::batching::batching;
-use super::forwarder::client_of;
 use super::service::ClientService;
+use super::tunnel_server;
 
 /// Effectively disables hyper's ping timeout. [`Connection`] has its own, which does not expire
 /// while the client is still reading data that was sent before the ping.
@@ -72,9 +73,9 @@ pub(crate) async fn serve_http(
                     start(&builder, &connections, connection, service.clone());
                 }
                 Some(tunnel) = async { tunnels.as_mut()?.recv().await } => {
-                    if let Some(connection) = incoming.adopt(tunnel).await {
-                        start_tunnel(&builder, &connections, connection, service.clone());
-                    }
+                    let delays_the_stop = connections.watcher();
+                    let serving = tunnel_server::serve(tunnel, service.clone(), incoming.forwarded());
+                    tokio::spawn(serving.map(|()| drop(delays_the_stop)));
                 }
             }
         }
@@ -129,38 +130,6 @@ fn start(
         if let Err(error) = serving.await {
             traffic.report_end(&*error);
         }
-    });
-}
-
-/// Starts the task that serves a tunnel. Only a voter with a leader serves tunnels; otherwise a
-/// stale replica could forward its reads to a member that is equally stale.
-///
-/// A shutdown sends no `GOAWAY` here, since that would fail the calls in flight. The forwarding
-/// member sees the shutdown in its health watch, and closes the tunnel after its last call.
-fn start_tunnel(
-    builder: &Builder<TokioExecutor>,
-    connections: &GracefulShutdown,
-    connection: Connection<ClientConnection>,
-    service: ClientService,
-) {
-    let server = service.multiplexer.server();
-    if server.handle().status().learner {
-        return;
-    }
-    let info = connection.connect_info();
-    let mut leaderless = server.health().leaderless();
-    let requests = service_fn(move |request: http::Request<_>| {
-        let client = info.clone().on_behalf_of(client_of(request.headers()));
-        service.serve(request, Some(&client))
-    });
-    let serving = builder.serve_connection(TokioIo::new(connection), requests).into_owned();
-    let delays_the_stop = connections.watcher();
-    tokio::spawn(async move {
-        tokio::select! {
-            _ = serving => {}
-            _ = leaderless.wait_for(|is_leaderless| *is_leaderless) => {}
-        }
-        drop(delays_the_stop);
     });
 }
 

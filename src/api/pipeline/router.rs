@@ -6,6 +6,7 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use axum::Router;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode};
 use tokio::time::Instant;
 use tonic::Status;
@@ -16,7 +17,7 @@ use tower::Service;
 use crate::api::etcd::context::{Call, Context};
 use crate::api::etcd::error::to_status;
 use crate::handlers::{Error, Server};
-use crate::net::listener::{Arrival, ClientConnection, ForwardedClient};
+use crate::net::listener::{Arrival, ClientConnection};
 use crate::node::RequestError;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 use crate::telemetry::metrics::{RpcKind, Rpcs};
@@ -24,8 +25,8 @@ use crate::telemetry::metrics::{RpcKind, Rpcs};
 use super::answer::{Answer, MultiplexFuture};
 use super::diversion::{Destination, Diversion};
 use super::failover::{Client, Failover, Retry};
-use super::forwarder::{Forwarder, Upstream};
-use super::methods::{AUDITED, LEARNER, LONG, METHODS, Method, OWN, WATCH};
+use super::forwarding::{Forwarded, Forwarder, Origin, Upstream};
+use super::methods::{AUDITED, LEARNER, METHODS, Method, OWN, WATCH};
 use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
 use super::reconnects::Reconnects;
@@ -77,6 +78,9 @@ struct Head {
     failover: Failover,
     timeout: Option<Duration>,
     arrival: Arrival,
+    /// Whether the call is a watch stream beyond the limit of its connection. This is decided on
+    /// arrival, because later streams must not count against a call that waits.
+    is_surplus: bool,
 }
 
 impl Multiplexer {
@@ -149,12 +153,14 @@ impl Multiplexer {
         };
         let failover = Failover { method, client, has_deadline: timeout.is_some() };
         let arrival = connection.map(|known| known.goaway.arrival()).unwrap_or_default();
-        let head = Head { at, failover, timeout, arrival };
+        let is_surplus = method.service == WATCH
+            && connection.is_some_and(|known| !known.has_room_for_watches());
+        let head = Head { at, failover, timeout, arrival, is_surplus };
         if self.server().is_ready() && !shared.audits(method) && head.accept(connection) {
             return shared.begin(head, request, connection, None);
         }
         let deferred = Arc::clone(shared).defer(head, request, connection.cloned());
-        MultiplexFuture::new(Answer::Deferred(Box::pin(deferred)), None, Some(failover), timeout)
+        MultiplexFuture::new(Answer::Deferred(deferred), None, Some(failover), timeout)
     }
 }
 
@@ -174,38 +180,48 @@ impl Head {
 impl Shared {
     /// Serves a call that may have to wait: either the member is not ready, or the call is audited,
     /// which requires a lock on the store.
-    async fn defer(
+    fn defer(
+        self: Arc<Self>,
+        head: Head,
+        request: Request<Body>,
+        connection: Option<ClientConnection>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(self.serve_deferred(head, request, connection))
+    }
+
+    async fn serve_deferred(
         self: Arc<Self>,
         head: Head,
         mut request: Request<Body>,
         connection: Option<ClientConnection>,
     ) -> Response<Body> {
-        let (server, connection) = (&self.context.server, connection.as_ref());
-        let Failover { method, client, .. } = head.failover;
-        let refusal = match self.divert(head, &mut request, connection).await {
+        let refusal = match self.divert(head, &mut request, connection.as_ref()).await {
             Ok(Some(upstream)) => {
-                let client = ForwardedClient {
-                    address: connection.and_then(ClientConnection::address),
-                    connection: connection.map_or(0, ClientConnection::id),
-                    certificate_name: connection
-                        .and_then(ClientConnection::certificate_name)
-                        .map(|name| name.to_string()),
-                    uses_json: client == Client::Json,
-                };
-                let stopping = method.is(LONG).then(|| server.health().stopping());
-                return upstream.forward(request, &client, stopping).await;
+                return self.forwarded(head, connection).send(upstream, request).await;
             }
             Ok(None) => None,
             Err(refusal) => Some(refusal),
         };
+        let (server, connection) = (&self.context.server, connection.as_ref());
         let begin = || self.begin(Head { timeout: None, ..head }, request, connection, refusal);
-        let answer = if self.audits(method) {
+        let answer = if self.audits(head.failover.method) {
             server.handle().store_gate().when_open(begin).await
         } else {
             begin()
         };
         let Ok(response) = answer.await;
         response
+    }
+
+    fn forwarded(self: Arc<Self>, head: Head, connection: Option<ClientConnection>) -> Forwarded {
+        let Failover { method, client, .. } = head.failover;
+        let uses_json = client == Client::Json;
+        Forwarded {
+            method,
+            origin: Origin { connection: connection.clone().unwrap_or_default(), uses_json },
+            stopping: self.context.server.health().stopping(),
+            serve_again: Box::new(move |request| self.defer(head, request, connection)),
+        }
     }
 
     /// Returns the voter to forward the call to, or `None` if this member should serve it.
@@ -229,6 +245,9 @@ impl Shared {
         };
         let reason = to_status(match diversion.destination().await {
             Destination::Here if head.accept(connection) => return Ok(None),
+            Destination::Peer(_) if head.is_surplus => {
+                return Err(to_status(RequestError::TooManyRequests));
+            }
             Destination::Peer(upstream) if head.accept(connection) => return Ok(Some(upstream)),
             Destination::Here | Destination::Peer(_) => Error::NotReady,
             Destination::Elsewhere(reason) => reason,
@@ -248,15 +267,15 @@ impl Shared {
     /// Starts the call on this member: responds with `refusal` if given, or else runs the handler.
     fn begin(
         &self,
-        Head { at, failover, timeout, .. }: Head,
+        head: Head,
         mut request: Request<Body>,
         connection: Option<&ClientConnection>,
         refusal: Option<Status>,
     ) -> MultiplexFuture {
+        let Head { at, failover, timeout, .. } = head;
         let sinks = (&self.rpcs, &self.logs, &self.context.server);
         let observer = Observer::begin(sinks, at, &mut request, connection);
-        let answer = match refusal.or_else(|| self.admit(failover, connection).err().map(to_status))
-        {
+        let answer = match refusal.or_else(|| self.admit(head, connection).err().map(to_status)) {
             Some(refusal) => Answer::refused(refusal),
             None if failover.client == Client::Json => {
                 // As in etcd, a certificate does not identify a user at the JSON gateway.
@@ -268,20 +287,15 @@ impl Shared {
         MultiplexFuture::new(answer, Some(observer), Some(failover), timeout)
     }
 
-    fn admit(
-        &self,
-        Failover { method, client, .. }: Failover,
-        connection: Option<&ClientConnection>,
-    ) -> Result<(), Error> {
-        let at_gateway = connection.filter(|_| client == Client::Json);
+    fn admit(&self, head: Head, connection: Option<&ClientConnection>) -> Result<(), Error> {
+        let at_gateway = connection.filter(|_| head.failover.client == Client::Json);
         let certificate = at_gateway.and_then(ClientConnection::certificate_name);
         if certificate.is_some_and(|name| !name.is_empty())
             && self.context.server.handle().auth().revision().is_some()
         {
             return Err(Error::CertificateAtGateway);
         }
-        if method.service == WATCH && connection.is_some_and(|known| !known.has_room_for_watches())
-        {
+        if head.is_surplus {
             return Err(RequestError::TooManyRequests.into());
         }
         Ok(())

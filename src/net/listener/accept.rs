@@ -7,7 +7,6 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener as StdListener};
 use std::os::fd::AsFd;
@@ -23,13 +22,12 @@ use tracing::warn;
 
 use crate::net::tls::{self, PresentedCertificate};
 use crate::net::token_bucket::{Rate, TokenBucket};
-use crate::net::tunnel::Tunnel;
 use crate::os::threads::SystemError;
 use crate::telemetry::log_limit::LogLimit;
 
-use super::client_connection::ClientConnection;
 use super::connection::{ByteStream, Connection, Timeouts, set_options};
 use super::connections::{ConnectionSlot, Connections};
+use super::forwarded::ForwardedConnections;
 use super::socket::{Encryption, Registered, Socket};
 use super::timers::{PINGED_AFTER, PingLimit};
 use super::tls_stream::{LazyTlsStream, TlsAcceptor};
@@ -195,6 +193,10 @@ impl<I> Incoming<I> {
         Arc::downgrade(&self.connections)
     }
 
+    pub(crate) fn forwarded(&self) -> ForwardedConnections {
+        self.connections.forwarded.clone()
+    }
+
     fn admitted(
         &self,
         (stream, encryption): (TcpStream, Encryption),
@@ -274,17 +276,6 @@ impl<I> Incoming<I> {
                 }
             }
         }
-    }
-}
-
-impl Incoming<ClientConnection> {
-    /// Makes `tunnel` a connection of this port, under the port's limits. `None` if the port is
-    /// full.
-    pub(crate) async fn adopt(&self, tunnel: Tunnel) -> Option<Connection<ClientConnection>> {
-        let slot = poll_fn(|cx| self.connections.poll_slot(None, cx)).await?;
-        let info = slot.client_connection().clone();
-        let IntakeLimits { request_price, timeouts, .. } = self.limits;
-        Some(Connection::new(Box::new(tunnel), None, slot, info, request_price, timeouts))
     }
 }
 

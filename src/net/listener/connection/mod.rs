@@ -19,8 +19,6 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::transport::server::Connected;
 
-use crate::net::tunnel::Tunnel;
-
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
@@ -28,21 +26,15 @@ use super::goaway::LastStreamCap;
 use super::timers::{PEER_PINGED_AFTER, PingLimit, PingTimer, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
 
-/// Plain TCP, TLS, or another member's tunnel.
+/// Plain TCP, or TLS.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// The underlying socket. `None` for a tunnel, and until a TLS handshake has finished.
+    /// The underlying socket. `None` until a TLS handshake has finished.
     fn socket(&self) -> Option<&TcpStream>;
 }
 
 impl ByteStream for TcpStream {
     fn socket(&self) -> Option<&TcpStream> {
         Some(self)
-    }
-}
-
-impl ByteStream for Tunnel {
-    fn socket(&self) -> Option<&TcpStream> {
-        None
     }
 }
 

@@ -1,0 +1,212 @@
+//! Forwards calls to a ready voter while this member is in a transient state, such as starting,
+//! joining or being rebuilt (ADR 51).
+//!
+//! The calls share one tunnel to the voter's client port, so the voter authenticates, counts and
+//! logs them like direct calls. The [`Forwarder`] watches the voter's health, and looks for another
+//! voter when it changes. A tunnel opens on demand, and closes after its last call.
+//!
+//! `upstream` relays one call, with the `metadata` that the voter needs. `recall` takes long-lived
+//! calls back when this member recovers.
+
+mod metadata;
+mod recall;
+mod upstream;
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tonic::Streaming;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tower::BoxError;
+use tracing::{debug, info};
+
+use crate::handlers::Server;
+use crate::net::backoff::Backoff;
+use crate::net::tunnel::Tunnel;
+use crate::raft::NodeId;
+
+use super::budgets::RequestBudgets;
+
+pub(super) use metadata::take_client;
+pub(super) use recall::Forwarded;
+pub(super) use upstream::{Origin, Upstream};
+
+/// Calls wait for a ready voter only during this initial period of the search for one. The period
+/// is long enough to connect and to hold an election. Later calls do not wait, so a partitioned
+/// member delays only its first calls.
+const SEARCH_WAIT: Duration = Duration::from_secs(2);
+
+/// How often the forwarder looks at this member's state, and at the list of peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const REDIAL_MIN: Duration = Duration::from_millis(10);
+const REDIAL_MAX: Duration = Duration::from_millis(500);
+
+/// Opens connections to the client ports of other members.
+pub(crate) trait Tunnels: Send + Sync {
+    /// The members that this member reaches now.
+    fn peers(&self) -> Vec<NodeId>;
+
+    fn open(&self, peer: NodeId) -> BoxFuture<'static, io::Result<Tunnel>>;
+}
+
+/// Finds a ready voter and keeps a tunnel to it. Clones share the state.
+#[derive(Clone)]
+pub(crate) struct Forwarder(watch::Sender<State>);
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Idle,
+    Searching,
+    /// No voter was found within `SEARCH_WAIT`. The search continues, but calls do not wait for it.
+    CutOff,
+    Connected(Upstream),
+}
+
+impl Forwarder {
+    /// Starts a forwarder on `runtime`. Responses that wait for their clients count in `budgets`.
+    pub(crate) fn start(
+        runtime: &Runtime,
+        server: Server,
+        tunnels: Arc<dyn Tunnels>,
+        budgets: RequestBudgets,
+    ) -> Self {
+        let forwarder = Self(watch::Sender::default());
+        runtime.spawn(forwarder.clone().run(server, tunnels, budgets));
+        forwarder
+    }
+
+    /// The tunnel to the current voter, if one is connected.
+    pub(super) fn upstream(&self) -> Option<Upstream> {
+        match &*self.0.borrow() {
+            State::Connected(upstream) => Some(upstream.clone()),
+            State::Idle | State::Searching | State::CutOff => None,
+        }
+    }
+
+    /// Waits for a ready voter. `None` if none is found in time, or if this member has recovered.
+    pub(super) async fn search(&self) -> Option<Upstream> {
+        self.0.send_if_modified(|state| {
+            let is_idle = matches!(state, State::Idle);
+            if is_idle {
+                *state = State::Searching;
+            }
+            is_idle
+        });
+        drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Searching)).await);
+        self.upstream()
+    }
+
+    /// Whenever `search` asks for a ready voter, keeps a tunnel to one open until the local member
+    /// can serve calls again.
+    async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>, budgets: RequestBudgets) {
+        let started = Instant::now();
+        loop {
+            drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
+            let recovered = async {
+                while server.is_in_transient_state() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            let recovery = CancellationToken::new();
+            let dialer = Dialer { tunnels: &*tunnels, budgets: &budgets, recovery };
+            tokio::select! {
+                () = recovered => {}
+                () = self.follow_ready_voters(&dialer, started) => {}
+            }
+            self.0.send_replace(State::Idle);
+            dialer.recovery.cancel();
+        }
+    }
+
+    async fn follow_ready_voters(&self, dialer: &Dialer<'_>, started: Instant) {
+        loop {
+            // If no peer is reachable, measure `SEARCH_WAIT` from startup. Calls then wait only
+            // while the first peer connections are being established.
+            let since = if dialer.tunnels.peers().is_empty() { started } else { Instant::now() };
+            let mut search = pin!(dialer.first_ready_voter());
+            let found = timeout_at(since + SEARCH_WAIT, &mut search).await;
+            let ReadyVoter { id, upstream, mut health } = if let Ok(voter) = found {
+                voter
+            } else {
+                self.0.send_replace(State::CutOff);
+                search.await
+            };
+            info!(to = id.get(), "forwarding the calls of clients to a ready voter");
+            self.0.send_replace(State::Connected(upstream));
+            // Wait until the voter is no longer ready. A health watch reports only changes, so the
+            // content of the next message is irrelevant.
+            drop(health.message().await);
+            self.0.send_replace(State::Searching);
+        }
+    }
+}
+
+struct ReadyVoter {
+    id: NodeId,
+    upstream: Upstream,
+    health: Streaming<HealthCheckResponse>,
+}
+
+/// Opens the tunnels of one period in which this member cannot serve.
+struct Dialer<'a> {
+    tunnels: &'a dyn Tunnels,
+    budgets: &'a RequestBudgets,
+    /// Cancelled at the end of the period.
+    recovery: CancellationToken,
+}
+
+impl Dialer<'_> {
+    /// Dials all peers at once, and returns the first that is ready, usually the nearest. That peer
+    /// is a voter, because learners refuse tunnels.
+    async fn first_ready_voter(&self) -> ReadyVoter {
+        loop {
+            let peers = self.tunnels.peers();
+            let attempts: FuturesUnordered<_> = peers.iter().map(|id| self.redial(*id)).collect();
+            let mut attempts = attempts.chain(stream::pending());
+            while peers == self.tunnels.peers() {
+                if let Ok(Some(voter)) = timeout(POLL_INTERVAL, attempts.next()).await {
+                    return voter;
+                }
+            }
+        }
+    }
+
+    async fn redial(&self, id: NodeId) -> ReadyVoter {
+        let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
+        loop {
+            match self.dial_until_ready(id).await {
+                Ok(voter) => return voter,
+                Err(error) => {
+                    debug!(peer = id.get(), %error, "could not open a forwarding tunnel; retrying");
+                }
+            }
+            sleep(backoff.wait()).await;
+        }
+    }
+
+    async fn dial_until_ready(&self, id: NodeId) -> Result<ReadyVoter, BoxError> {
+        let tunnel = self.tunnels.open(id).await?;
+        let upstream = Upstream::open(tunnel, self.budgets.clone(), self.recovery.clone()).await?;
+        let mut client = HealthClient::new(upstream.clone());
+        let request = HealthCheckRequest { service: "ready".to_owned() };
+        let mut health = client.watch(request).await?.into_inner();
+        while let Some(response) = health.message().await? {
+            if response.status() == ServingStatus::Serving {
+                return Ok(ReadyVoter { id, upstream, health });
+            }
+        }
+        Err("the peer is shutting down".into())
+    }
+}
