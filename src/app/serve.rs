@@ -307,7 +307,7 @@ impl Clients {
         let logs = call_logs(config, traces.clone())?;
         let accepted = acceptance::wait(handle.clone(), Arc::clone(&calls) as _);
         let budgets = api::RequestBudgets::new(config.client_limits.request_memory_bytes, metrics);
-        let forwarder = api::Forwarder::start(&runtime, operations.clone(), calls, budgets.clone());
+        let forwarder = api::Forwarder::start(&runtime, &operations, calls, schemes, &budgets);
         let service =
             api::forwarding_service(operations, Some(forwarder), http, rpcs, names, schemes, logs)
                 .with_budgets(budgets, metrics);

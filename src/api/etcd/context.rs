@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use http_body_util::BodyExt;
 use prost::Message;
 use tonic::body::Body;
@@ -166,12 +166,15 @@ pub(super) fn caller<T>(request: &Request<T>) -> Caller {
     caller_of(request.metadata().as_ref(), request.extensions().get())
 }
 
+pub(crate) fn token_of(metadata: &HeaderMap) -> Option<&HeaderValue> {
+    metadata.get("token").or_else(|| metadata.get("authorization"))
+}
+
 /// Identifies the caller by its token or, without a token, by its verified certificate. As in etcd,
 /// even an invalid token takes precedence over the certificate.
 pub(crate) fn caller_of(metadata: &HeaderMap, connection: Option<&ClientConnection>) -> Caller {
     let certificate = connection.and_then(ClientConnection::certificate_name);
-    let token = metadata.get("token").or_else(|| metadata.get("authorization"));
-    let credentials = match (token, certificate) {
+    let credentials = match (token_of(metadata), certificate) {
         (Some(token), _) => {
             // A value that is not text becomes an empty token, which is refused.
             let token = token.to_str().unwrap_or_default();

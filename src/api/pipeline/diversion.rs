@@ -27,6 +27,8 @@ pub(super) struct Diversion<'a> {
     /// Forwards the call to a ready voter. `None` if the Raft node has not started yet, or if the
     /// call was already forwarded once.
     pub(super) forwarder: Option<&'a Forwarder>,
+    /// Whether forwarding would reveal a password or a token.
+    pub(super) is_confidential: bool,
     pub(super) method: &'static Method,
     pub(super) needs: Needs,
     pub(super) requires_leader: bool,
@@ -52,15 +54,18 @@ impl Diversion<'_> {
     }
 
     async fn destination_in_transient_state(&self) -> Destination {
-        let forwarder = self.forwarder.filter(|_| self.needs != Needs::OwnQuorum);
+        let is_draining = self.server.handle().is_draining();
+        // A draining member can still serve, but its removal may cut the call off.
+        if self.is_confidential && self.fails_over && is_draining {
+            return Destination::Elsewhere(Error::NotReady);
+        }
+        let forwarder =
+            self.forwarder.filter(|_| self.needs != Needs::OwnQuorum && !self.is_confidential);
         // Wait for at most half the timeout, so that the client has time to try another member.
         let limit = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout / 2));
         let search = || async move { until(limit, forwarder?.search()).await? };
-        let upstream = if self.server.handle().is_draining() {
-            search().await
-        } else {
-            forwarder.and_then(Forwarder::upstream)
-        };
+        let upstream =
+            if is_draining { search().await } else { forwarder.and_then(Forwarder::upstream) };
         // Forward even serializable reads, so that a client sees its own forwarded writes.
         if let Some(upstream) = upstream {
             return Destination::Peer(upstream);

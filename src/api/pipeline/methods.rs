@@ -23,6 +23,8 @@ pub(crate) const SMALL: Flags = 16;
 pub(crate) const RETRIED: Flags = 32;
 /// The call is about the member that receives it, so no other member can answer.
 pub(crate) const OWN: Flags = 64;
+/// The request may contain a password.
+pub(crate) const PASSWORD: Flags = 128;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
@@ -103,12 +105,12 @@ pub(crate) const METHODS: &[Method] = methods! {
     AUTH AuthEnable Unary [WRITE AUDITED] auth::enable;
     AUTH AuthDisable Unary [WRITE AUDITED] auth::disable;
     AUTH AuthStatus Unary [] auth::status;
-    AUTH Authenticate Unary [AUDITED] auth::authenticate;
-    AUTH UserAdd Unary [WRITE AUDITED] auth::user_add;
+    AUTH Authenticate Unary [AUDITED PASSWORD] auth::authenticate;
+    AUTH UserAdd Unary [WRITE AUDITED PASSWORD] auth::user_add;
     AUTH UserGet Unary [AUDITED] auth::user_get;
     AUTH UserList Unary [AUDITED] auth::user_list;
     AUTH UserDelete Unary [WRITE AUDITED] auth::user_delete;
-    AUTH UserChangePassword Unary [WRITE AUDITED] auth::user_change_password;
+    AUTH UserChangePassword Unary [WRITE AUDITED PASSWORD] auth::user_change_password;
     AUTH UserGrantRole Unary [WRITE AUDITED] auth::user_grant_role;
     AUTH UserRevokeRole Unary [WRITE AUDITED] auth::user_revoke_role;
     AUTH RoleAdd Unary [WRITE AUDITED] auth::role_add;
@@ -154,14 +156,21 @@ mod tests {
                             (false, true) => RpcKind::ServerStream,
                             (true, _) => RpcKind::BidiStream,
                         };
-                        (full_name.clone(), method.name().to_owned(), kind)
+                        let has_password = file.message_type.iter().any(|message| {
+                            method.input_type().ends_with(&format!(".{}", message.name()))
+                                && message.field.iter().any(|field| field.name() == "password")
+                        });
+                        (full_name.clone(), method.name().to_owned(), kind, has_password)
                     }));
                 }
             }
         }
         let listed: BTreeSet<_> = METHODS
             .iter()
-            .map(|method| (method.service.to_owned(), method.name.to_owned(), method.kind))
+            .map(|method| {
+                let (service, name) = (method.service.to_owned(), method.name.to_owned());
+                (service, name, method.kind, method.is(PASSWORD))
+            })
             .collect();
         assert_eq!(listed, declared);
         assert_eq!(listed.len(), METHODS.len(), "none is listed twice");

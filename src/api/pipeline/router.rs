@@ -234,9 +234,13 @@ impl Shared {
         let Head { failover, timeout, .. } = head;
         let is_forwarded = connection.and_then(ClientConnection::forwarded).is_some();
         let retry = if is_forwarded { Retry::Never } else { failover.retry(request.headers()) };
+        let forwarder = self.forwarder.as_ref().filter(|_| !is_forwarded);
         let diversion = Diversion {
             server: &self.context.server,
-            forwarder: self.forwarder.as_ref().filter(|_| !is_forwarded),
+            forwarder,
+            is_confidential: forwarder.zip(connection).is_some_and(|(forwarder, connection)| {
+                forwarder.would_expose(failover.method, request.headers(), connection)
+            }),
             method: failover.method,
             needs: Needs::of(failover.method, request).await?,
             requires_leader: requires_leader(request.headers()),

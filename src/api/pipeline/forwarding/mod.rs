@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use http::HeaderMap;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -30,12 +31,16 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tower::BoxError;
 use tracing::{debug, info};
 
+use crate::api::etcd::cluster::{Scheme, Schemes};
+use crate::api::etcd::context::token_of;
 use crate::handlers::Server;
 use crate::net::backoff::Backoff;
+use crate::net::listener::ClientConnection;
 use crate::net::tunnel::Tunnel;
 use crate::raft::NodeId;
 
 use super::budgets::RequestBudgets;
+use super::methods::{Method, PASSWORD};
 
 pub(super) use metadata::take_client;
 pub(super) use recall::Forwarded;
@@ -62,7 +67,11 @@ pub(crate) trait Tunnels: Send + Sync {
 
 /// Finds a ready voter and keeps a tunnel to it. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct Forwarder(watch::Sender<State>);
+pub(crate) struct Forwarder {
+    state: watch::Sender<State>,
+    /// The scheme of the peer port, which carries the tunnels.
+    peers: Scheme,
+}
 
 #[derive(Default)]
 enum State {
@@ -78,18 +87,31 @@ impl Forwarder {
     /// Starts a forwarder on `runtime`. Responses that wait for their clients count in `budgets`.
     pub(crate) fn start(
         runtime: &Runtime,
-        server: Server,
+        server: &Server,
         tunnels: Arc<dyn Tunnels>,
-        budgets: RequestBudgets,
+        Schemes { peers, .. }: Schemes,
+        budgets: &RequestBudgets,
     ) -> Self {
-        let forwarder = Self(watch::Sender::default());
-        runtime.spawn(forwarder.clone().run(server, tunnels, budgets));
+        let forwarder = Self { state: watch::Sender::default(), peers };
+        runtime.spawn(forwarder.clone().run(server.clone(), tunnels, budgets.clone()));
         forwarder
+    }
+
+    /// Whether a tunnel would carry a password or a token in plain text that its client has sent
+    /// encrypted.
+    pub(super) fn would_expose(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        connection: &ClientConnection,
+    ) -> bool {
+        let has_secret = method.is(PASSWORD) || token_of(headers).is_some();
+        has_secret && connection.has_tls() && self.peers == Scheme::Http
     }
 
     /// The tunnel to the current voter, if one is connected.
     pub(super) fn upstream(&self) -> Option<Upstream> {
-        match &*self.0.borrow() {
+        match &*self.state.borrow() {
             State::Connected(upstream) => Some(upstream.clone()),
             State::Idle | State::Searching | State::CutOff => None,
         }
@@ -97,14 +119,14 @@ impl Forwarder {
 
     /// Waits for a ready voter. `None` if none is found in time, or if this member has recovered.
     pub(super) async fn search(&self) -> Option<Upstream> {
-        self.0.send_if_modified(|state| {
+        self.state.send_if_modified(|state| {
             let is_idle = matches!(state, State::Idle);
             if is_idle {
                 *state = State::Searching;
             }
             is_idle
         });
-        drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Searching)).await);
+        drop(self.state.subscribe().wait_for(|state| !matches!(state, State::Searching)).await);
         self.upstream()
     }
 
@@ -113,7 +135,7 @@ impl Forwarder {
     async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>, budgets: RequestBudgets) {
         let started = Instant::now();
         loop {
-            drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
+            drop(self.state.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
             let recovered = async {
                 while server.is_in_transient_state() {
                     sleep(POLL_INTERVAL).await;
@@ -125,7 +147,7 @@ impl Forwarder {
                 () = recovered => {}
                 () = self.follow_ready_voters(&dialer, started) => {}
             }
-            self.0.send_replace(State::Idle);
+            self.state.send_replace(State::Idle);
             dialer.recovery.cancel();
         }
     }
@@ -140,15 +162,15 @@ impl Forwarder {
             let ReadyVoter { id, upstream, mut health } = if let Ok(voter) = found {
                 voter
             } else {
-                self.0.send_replace(State::CutOff);
+                self.state.send_replace(State::CutOff);
                 search.await
             };
             info!(to = id.get(), "forwarding the calls of clients to a ready voter");
-            self.0.send_replace(State::Connected(upstream));
+            self.state.send_replace(State::Connected(upstream));
             // Wait until the voter is no longer ready. A health watch reports only changes, so the
             // content of the next message is irrelevant.
             drop(health.message().await);
-            self.0.send_replace(State::Searching);
+            self.state.send_replace(State::Searching);
         }
     }
 }
@@ -208,5 +230,36 @@ impl Dialer<'_> {
             }
         }
         Err("the peer is shutting down".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::methods::METHODS;
+    use super::*;
+    use crate::net::tls::PresentedCertificate;
+
+    #[test]
+    fn only_a_secret_that_arrived_encrypted_needs_an_encrypted_tunnel() {
+        let plain = ClientConnection::default();
+        let encrypted = plain.clone().with_certificate(Some(PresentedCertificate::of("ann")));
+        for (name, header, has_secret) in [
+            ("Authenticate", "hasleader", true),
+            ("UserAdd", "hasleader", true),
+            ("UserChangePassword", "hasleader", true),
+            ("Put", "token", true),
+            ("Watch", "authorization", true),
+            ("Put", "hasleader", false),
+        ] {
+            let method = METHODS.iter().find(|method| method.name == name).expect("a method");
+            let mut headers = HeaderMap::new();
+            headers.insert(header, "value".parse().expect("text"));
+            let exposes = |connection, peers| {
+                let forwarder = Forwarder { state: watch::Sender::default(), peers };
+                forwarder.would_expose(method, &headers, connection)
+            };
+            assert_eq!(exposes(&encrypted, Scheme::Http), has_secret, "{name} {header}");
+            assert!(!exposes(&encrypted, Scheme::Https) && !exposes(&plain, Scheme::Http));
+        }
     }
 }
