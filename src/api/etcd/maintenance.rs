@@ -48,7 +48,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.context.authorize(&request, Access::Anything).await?;
+        self.context.server.authorize_status(&caller(&request)).await.map_err(to_status)?;
         let status = self.context.server.status();
         let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
         let alarms = self.context.server.known_alarms();

@@ -125,6 +125,24 @@ async fn member_without_recent_data_refuses_a_clients_snapshot_request() {
 }
 
 #[tokio::test]
+async fn only_a_member_that_cannot_serve_gives_its_status_before_root_is_set_up() {
+    use futures_util::FutureExt;
+
+    let anyone = Caller::new(None, handlers::Credentials::None);
+    let ready = member(true).await.server.awaiting_root();
+    assert_eq!(ready.authorize_status(&anyone).now_or_never(), None);
+    for (state, leads, change) in STATES {
+        let node = member(leads).await;
+        node.become_unready(change);
+        let server = node.server.awaiting_root();
+        assert_eq!(server.authorize_status(&anyone).now_or_never(), Some(Ok(())), "{state}");
+        let other_call = server.authorize(&anyone, kv::Access::Administration).now_or_never();
+        let expected = server.handle().status().lacks_data.then_some(handlers::Error::NotReady);
+        assert_eq!(other_call.map(|outcome| outcome.expect_err(state)), expected, "{state}");
+    }
+}
+
+#[tokio::test]
 async fn no_leader_error_is_retryable_only_during_startup_or_shutdown() {
     type Change = fn(&mut node::Status);
     let changes: [(Change, bool); 3] = [

@@ -180,6 +180,17 @@ impl Server {
         Ok(ReadPermit { revision })
     }
 
+    /// Checks that `caller` may read this member's status.
+    ///
+    /// A member that cannot serve and knows no users yet answers anyone, as its `/status` does. It
+    /// does not wait for the setup of `root`, because that wait would last as long as a rebuild.
+    pub(crate) async fn authorize_status(&self, caller: &Caller) -> Result<(), Error> {
+        if self.handle.auth().revision().is_none() && self.is_in_transient_state() {
+            return Ok(());
+        }
+        self.authorize(caller, Access::Anything).await.map(drop)
+    }
+
     /// Checks that users and permissions have not changed since `permit` was issued. To be called
     /// after the read.
     ///

@@ -77,6 +77,7 @@ impl Server {
             return Ok(());
         };
         self.require_leader()?;
+        self.refuse_without_data()?;
         // Boxed, so that the future of every request stays small.
         let waited = Box::pin(tokio::time::timeout(CLIENT_WAIT, created.wait())).await;
         waited.map(drop).map_err(|_| Error::NotReady)
