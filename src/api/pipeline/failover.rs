@@ -19,6 +19,7 @@ use http::{HeaderMap, Response};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::api::etcd::context::token_of;
 use crate::api::etcd::error::to_status;
 use crate::handlers::Error;
 use crate::node::RequestError;
@@ -82,6 +83,15 @@ impl Failover {
         } else {
             Retry::Never
         }
+    }
+
+    /// Whether the call is a stream that the client opens again after an error, without a login
+    /// before each attempt.
+    pub(super) fn is_simply_reopened(self, headers: &HeaderMap) -> bool {
+        matches!(self.client, Client::OldGo | Client::Go)
+            && self.method.kind == RpcKind::BidiStream
+            && self.method.is(RETRIED)
+            && token_of(headers).is_none()
     }
 
     /// Converts `reason` to a status that the client retries. The call must be safe to retry.

@@ -1,20 +1,23 @@
-//! Delays a client's reconnection after a `GOAWAY`, so that its retry goes to another member.
+//! Paces the connections of refused clients, which reconnect at once after a `GOAWAY`.
 //!
-//! Clients reconnect at once, so all HTTP/2 handshakes from the client's IP address are paused
-//! briefly. This also delays gRPC probes from that address, so the pause is shorter than their
-//! usual timeout of one second.
+//! All HTTP/2 handshakes from the client's IP address are paused briefly, so that its retry goes to
+//! another member. This also delays gRPC probes from that address, so the pause is shorter than
+//! their usual timeout of one second. A longer backoff is therefore impossible, and a client that
+//! needs no `GOAWAY` gets none.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use http_body_util::BodyExt;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::body::Body;
 
 use crate::net::listener::ClientConnection;
 use crate::os::sync::MutexExt;
 
-use super::methods::Method;
+use super::methods::{LEASE, Method};
 
 /// The default reconnection delay. It suits calls that the client library retries at once.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -43,6 +46,28 @@ impl Reconnects {
     }
 }
 
+/// Whether a refused stream needs a `GOAWAY`. The answer can take `PAUSE`, which paces a client
+/// that opens the stream again at once.
+///
+/// etcd's Go client reopens its streams at the next endpoint in turn, so a status alone moves them.
+/// Other calls take turns too, and can bring each attempt back to this member: those calls make the
+/// `GOAWAY` needed. A lease cannot wait for such evidence, so its keep-alive needs one at once.
+pub(super) async fn needs_goaway(
+    client: &ClientConnection,
+    method: &Method,
+    body: &mut Body,
+) -> bool {
+    if client.goaway.is_needed() {
+        return true;
+    }
+    if method.service != LEASE {
+        sleep(PAUSE).await;
+    } else if timeout(PAUSE, body.frame()).await.is_ok() {
+        return true;
+    }
+    client.goaway.is_needed()
+}
+
 fn host(client: &ClientConnection) -> Option<IpAddr> {
     client.address().map(|address| address.ip())
 }
@@ -64,5 +89,34 @@ mod tests {
         assert_eq!(reconnects.pause_end(&from("10.0.0.1:2"), now), Some(end));
         assert_eq!(reconnects.pause_end(&from("10.0.0.1:2"), end), None);
         assert_eq!(reconnects.pause_end(&from("10.0.0.2:1"), now), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_stream_needs_a_goaway_only_beside_other_calls_or_with_a_lease() {
+        enum Beside {
+            Nothing,
+            Message,
+            OtherCall,
+        }
+        for (name, beside, expected, took) in [
+            ("Watch", Beside::Message, false, PAUSE),
+            ("Watch", Beside::OtherCall, true, Duration::ZERO),
+            ("LeaseKeepAlive", Beside::Nothing, false, PAUSE),
+            ("LeaseKeepAlive", Beside::Message, true, Duration::ZERO),
+            ("LeaseKeepAlive", Beside::OtherCall, true, Duration::ZERO),
+        ] {
+            let method = METHODS.iter().find(|method| method.name == name).expect("a method");
+            let client = ClientConnection::default();
+            let silence = tokio_stream::pending::<Result<bytes::Bytes, tonic::Status>>();
+            let mut body = Body::new(axum::body::Body::from_stream(silence));
+            match beside {
+                Beside::Nothing => {}
+                Beside::Message => body = Body::new(axum::body::Body::from("message")),
+                Beside::OtherCall => client.goaway.set_needed(),
+            }
+            let start = Instant::now();
+            let is_needed = needs_goaway(&client, method, &mut body).await;
+            assert_eq!((is_needed, start.elapsed()), (expected, took), "{name}");
+        }
     }
 }

@@ -29,7 +29,7 @@ use super::forwarding::{Forwarded, Forwarder, Origin, Upstream};
 use super::methods::{AUDITED, LEARNER, METHODS, Method, OWN, WATCH};
 use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
-use super::reconnects::Reconnects;
+use super::reconnects::{Reconnects, needs_goaway};
 
 /// The target of a request. It is determined once, so that the checks and the dispatch agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,6 +234,10 @@ impl Shared {
         let Head { failover, timeout, .. } = head;
         let is_forwarded = connection.and_then(ClientConnection::forwarded).is_some();
         let retry = if is_forwarded { Retry::Never } else { failover.retry(request.headers()) };
+        if let Some(known) = connection.filter(|_| !failover.is_simply_reopened(request.headers()))
+        {
+            known.goaway.set_needed();
+        }
         let forwarder = self.forwarder.as_ref().filter(|_| !is_forwarded);
         let diversion = Diversion {
             server: &self.context.server,
@@ -257,7 +261,9 @@ impl Shared {
             Destination::Elsewhere(reason) => reason,
             Destination::Nowhere(reason) => return Err(to_status(reason)),
         });
-        if let (Retry::ByGoAway, Some(connection)) = (retry, connection) {
+        if let (Retry::ByGoAway, Some(connection)) = (retry, connection)
+            && needs_goaway(connection, failover.method, request.body_mut()).await
+        {
             self.reconnects.pause(connection, failover.method, Instant::now());
             connection.goaway.send(reason.message()).await;
         }

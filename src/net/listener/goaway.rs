@@ -11,7 +11,7 @@
 //! not name a later stream, so they pass through a [`LastStreamCap`].
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::Context;
 
 use bytes::BufMut;
@@ -37,6 +37,7 @@ pub(crate) struct Arrival(u32);
 pub(crate) struct GoAway {
     newest_stream: AtomicU32,
     last_accepted: AtomicU32,
+    is_needed: AtomicBool,
     frame: OnceLock<Frame>,
     writer: AtomicWaker,
 }
@@ -67,6 +68,15 @@ impl GoAway {
     pub(crate) fn accept(&self, Arrival(stream): Arrival) -> bool {
         let last = self.last_accepted.fetch_max(stream, Ordering::AcqRel);
         last < FINAL || stream <= last - FINAL
+    }
+
+    /// Records that from now on, only a `GOAWAY` surely moves the connection's streams elsewhere.
+    pub(crate) fn set_needed(&self) {
+        self.is_needed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_needed.load(Ordering::Relaxed)
     }
 
     /// Sends the `GOAWAY`, at most once per connection, and waits until it is written. The frame
