@@ -139,3 +139,23 @@ fn inbound(
     let end = stream::iter([Err(io::ErrorKind::ConnectionAborted.into())]);
     frames.map(data).take_until(loss).chain(end).boxed()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::Config;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn tunnel_lasts_at_the_caller_only_while_its_own_control_connection_does() {
+        let id = |id| NodeId::new(id).expect("positive");
+        let peer = Arc::new(Peer::new(id(2)));
+        let _from_the_peer = peer.beat_replies.open(Config::new(1, id(1)).control);
+        for is_connected in [true, false] {
+            peer.set_connected(is_connected);
+            let at_caller = timeout(SILENCE_MAX / 2, loss_of_callee(Arc::clone(&peer))).await;
+            assert_eq!(at_caller.is_err(), is_connected);
+            let at_callee = timeout(SILENCE_MAX / 2, loss_of_caller(Arc::clone(&peer))).await;
+            at_callee.expect_err("the peer's connection is enough");
+        }
+    }
+}

@@ -1,6 +1,9 @@
 //! Tests that a member that cannot serve forwards its clients' calls, or makes the clients try
 //! another member. `tests/clients/walk_rotation.py` tests the same with published client libraries.
 
+mod limits;
+mod recall;
+
 use std::process::Command;
 
 use bytes::Bytes;
@@ -38,13 +41,18 @@ async fn keep_starting(cluster: &mut Cluster) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn starting_member_forwards_client_calls_but_answers_health_probes_itself() {
-    let mut cluster = Cluster::start(linked()).await;
+/// A cluster in which member 1 leads, and member 3 forwards to member 2.
+async fn forwarding(options: Options) -> Cluster {
+    let mut cluster = Cluster::start(options).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     keep_starting(&mut cluster).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn starting_member_forwards_client_calls_but_answers_health_probes_itself() {
+    let mut cluster = forwarding(linked()).await;
     let client = cluster.new_client(3);
-    let mut watch = watches::open(&client, watches::everything(1)).await.expect("a watch");
     let large = "v".repeat(1 << 20);
     client.kv().put(put("healthy", &large)).await.expect("written");
     let found = client.kv().range(range("healthy", "")).await.expect("read").into_inner();
@@ -57,31 +65,10 @@ async fn starting_member_forwards_client_calls_but_answers_health_probes_itself(
     let probe = client.kv().range(range("health", "")).await;
     assert_eq!(probe.expect_err("etcdctl's probe fails").code(), Code::Unavailable);
 
-    // The forwarded watch stays open after member 3 becomes ready, and ends when member 3 stops.
     cluster.net().heal();
     cluster.settled().await;
     let written = client.kv().put(put("later", "")).await.expect("written").into_inner();
     assert_eq!(written.header.unwrap().member_id, 3);
-    let mut keys = Vec::new();
-    while keys.len() < 2 {
-        let response = watch.message().await.expect("no error").expect("no end");
-        keys.extend(response.events.into_iter().map(|event| event.kv.unwrap().key));
-    }
-    assert_eq!(keys, ["healthy", "later"]);
-    cluster.stop(3).await;
-    assert_eq!(watches::end(watch).await.message(), "etcdserver: server stopped");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_stream_ends_when_the_voter_that_serves_it_is_partitioned() {
-    let mut cluster = Cluster::start(linked()).await;
-    cluster.lead_with(1, &[1, 2, 3]).await;
-    keep_starting(&mut cluster).await;
-    let watch = watches::open(&cluster.new_client(3), watches::everything(1)).await;
-    // Drop the messages from member 3 to member 2, so that these two cannot elect a leader.
-    cluster.net().set_way(3, 2, Way::Silent);
-    cluster.kill(1);
-    assert_eq!(watches::end(watch.expect("a watch")).await.code(), Code::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -133,6 +120,9 @@ async fn forwarded_call_is_authorised_by_the_clients_certificate() {
         request.metadata_mut().insert("raft-forwarded-client", AS_ROOT.parse().expect("text"));
         let listed = AuthClient::new(client.channel()).user_list(request).await;
         refused(listed, Code::PermissionDenied, "etcdserver: permission denied");
+        let login = pb::AuthenticateRequest { name: "nobody".into(), password: "secret".into() };
+        let login = AuthClient::new(client.channel()).authenticate(login).await;
+        assert_eq!(login.expect_err("the voter knows no such user").code(), Code::InvalidArgument);
     }
 }
 
