@@ -76,8 +76,8 @@ impl Server {
         else {
             return Ok(());
         };
-        self.require_leader()?;
         self.refuse_without_data()?;
+        self.require_leader()?;
         // Boxed, so that the future of every request stays small.
         let waited = Box::pin(tokio::time::timeout(CLIENT_WAIT, created.wait())).await;
         waited.map(drop).map_err(|_| Error::NotReady)
