@@ -27,7 +27,7 @@ struct Tunnel {
 }
 
 impl Tunnel {
-    /// A tunnel in which h2 keeps at most 1000 small unread frames.
+    /// A tunnel in which h2 keeps the small frames of one window, but not those of two.
     async fn new(budget_bytes: usize) -> Self {
         let (near, far) = tokio::io::duplex(1 << 10);
         let (accepted, replies) = mpsc::unbounded_channel();
@@ -40,7 +40,7 @@ impl Tunnel {
         let handshake = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES as u32)
             .initial_connection_window_size(TUNNEL_WINDOW_BYTES)
-            .data_frame_budget(1000 * 256)
+            .data_frame_budget(3000 * 256)
             .handshake(near);
         let (calls, connection) = handshake.await.expect("HTTP/2");
         tokio::spawn(connection);
