@@ -1,5 +1,6 @@
 """Three libraries with all endpoints, while members pass through each state in which they cannot
 serve: first in plain text, and then with TLS and logins. No call may fail or apply twice.
+After a repair, the member's clients must not notice that another voter freezes or restarts.
 
     walk_rotation.py BINARY ETCDCTL GO_PROGRAM RUST_PROGRAM
 
@@ -10,6 +11,7 @@ once all of its workers have made a whole round of calls.
 import os
 import select
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -25,6 +27,7 @@ from ports import free_ports
 
 BINARY, ETCDCTL, GO, RUST = sys.argv[1:]
 ROUND_ROBIN = [sys.executable, Path(__file__).resolve().parent / "rotation/round_robin.py"]
+SESSION = [sys.executable, Path(__file__).resolve().parent / "rotation/session.py"]
 PASSWORD = "secret"
 # A new member takes seconds to receive the data.
 DATA_MEGABYTES = 8
@@ -41,6 +44,7 @@ class Link:
     def __init__(self, port):
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self.bytes_per_s = LINK_BYTES_PER_S
         self.is_open = threading.Event()
         self.is_open.set()
         in_background(self.accept, port)
@@ -65,7 +69,7 @@ class Link:
             while data := source.recv(1 << 16):
                 self.is_open.wait()
                 sink.sendall(data)
-                time.sleep(len(data) / LINK_BYTES_PER_S)
+                time.sleep(len(data) / self.bytes_per_s)
         with suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
 
@@ -223,6 +227,40 @@ def repairs(site):
         site.tell(f"member {member} is removed")
 
 
+def failures_after_a_repair(site):
+    peers = ",".join(f"{member}={site.links[member].address}" for member in (1, 2, 3))
+    for member in 1, 2, 3:
+        site.start(member, PEERS=peers)
+    site.await_readiness(1, 2, 3)
+    for number in range(DATA_MEGABYTES):
+        site.run(1, "put", f"large/{number}", text="x" * 1_000_000)
+    site.stop(3)
+    shutil.rmtree("data3")
+    site.links[3].bytes_per_s = LINK_BYTES_PER_S / 50
+    site.start(3, PEERS=peers)
+
+    def forwards():
+        return subprocess.run(site.etcdctl([3], "get", "key"), capture_output=True).returncode == 0
+
+    eventually("member 3 to forward", forwards)
+    site.connect("go", [GO], [3])
+    site.connect("session", SESSION, [3])
+    site.tell("member 3 forwards")
+    assert not site.passes(3, "readyz"), "the rebuild has ended before the streams were open"
+    site.links[3].bytes_per_s = LINK_BYTES_PER_S
+    site.await_readiness(3)
+    site.tell("served by 3")
+    subprocess.run(site.etcdctl((1, 2, 3), "move-leader", "3"), check=True, capture_output=True)
+    # One of the two voters has served the streams.
+    for voter in 1, 2:
+        site.members[voter].send_signal(signal.SIGSTOP)
+        site.tell(f"member {voter} is frozen")
+        site.members[voter].send_signal(signal.SIGCONT)
+        site.stop(voter)
+        site.start(voter, PEERS=peers)
+        site.await_readiness(voter)
+
+
 def stale_replica(site):
     site.start(1)
     site.start(2, JOIN=site.links[1].address, ROLE="replica", REPLICA_MAX_LAG="1s")
@@ -247,6 +285,6 @@ def stale_replica(site):
 
 
 for is_secure in False, True:
-    for scenario, count in (stale_replica, 2), (repairs, 5):
+    for scenario, count in (stale_replica, 2), (repairs, 5), (failures_after_a_repair, 3):
         with Site(count, is_secure) as site:
             scenario(site)
