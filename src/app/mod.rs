@@ -34,7 +34,7 @@
 //! | `handlers::LeaseBatcher` | sends lease requests to the leader, in batches |
 //! | `handlers::Hub` | delivers new events to the matching watches |
 //! | `handlers::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
-//! | `api::Forwarder` | keeps a tunnel to a ready voter while this member cannot serve |
+//! | `api::Forwarder` | keeps a tunnel to a ready voter while this member cannot serve; each forwarded call has a task at both ends |
 //! | `keep_alarms`, `corruption` | raises and clears alarms, and bounds held history; compares the members' data |
 //! | `compact_and_report` | compacts history, if that is configured |
 //! | `disk_probe::run` | writes to the disk of an idle member, to notice that it hangs |

@@ -307,13 +307,13 @@ impl Clients {
         let logs = call_logs(config, traces.clone())?;
         let accepted = acceptance::wait(handle.clone(), Arc::clone(&calls) as _);
         let budgets = api::RequestBudgets::new(config.client_limits.request_memory_bytes, metrics);
-        let forwarder = api::Forwarder::start(&runtime, &operations, calls, schemes, &budgets);
+        let forwarder = api::Forwarder::new(schemes.peers);
+        runtime.spawn(forwarder.clone().run(operations.clone(), calls, budgets.clone()));
         let service =
             api::forwarding_service(operations, Some(forwarder), http, rpcs, names, schemes, logs)
                 .with_budgets(budgets, metrics);
         addresses.log(config, identity);
-        let clients = addresses.clients.into_iter().map(|(address, _)| address).collect();
-        runtime.spawn(readiness::announce(config, handle, clients));
+        runtime.spawn(readiness::announce(config, handle, addresses.into_clients()));
         Ok(Self::serve(runtime, service, incoming, links.tunnels, accepted, traces)?)
     }
 
@@ -507,6 +507,10 @@ impl Addresses {
                 .collect(),
             metrics: metrics.collect(),
         }
+    }
+
+    fn into_clients(self) -> Vec<String> {
+        self.clients.into_iter().map(|(address, _)| address).collect()
     }
 
     fn log(&self, config: &NodeConfig, identity: &Identity) {

@@ -5,13 +5,15 @@ use crate::code::{self, Code, Path};
 use crate::tree::{Finding, Tree};
 
 /// The paths that may spawn: the modules that assemble a member, their helper for threads, and the
-/// code that starts a task for each connection or batch of reads.
-const ALLOWED: [&str; 7] = [
+/// code that starts a task for each connection, forwarded call or batch of reads.
+const ALLOWED: [&str; 9] = [
     "src/app/",
     "src/embed/",
     "src/start/",
     "src/net/listener/",
+    "src/api/pipeline/forwarding/upstream.rs",
     "src/api/pipeline/http_server.rs",
+    "src/api/pipeline/tunnel_server.rs",
     "src/node/client/read_batcher.rs",
     "src/os/threads.rs",
 ];

@@ -74,7 +74,8 @@ pub(crate) async fn serve_http(
                 }
                 Some(tunnel) = async { tunnels.as_mut()?.recv().await } => {
                     let delays_the_stop = connections.watcher();
-                    let serving = tunnel_server::serve(tunnel, service.clone(), incoming.forwarded());
+                    let clients = incoming.forwarded();
+                    let serving = tunnel_server::serve(tunnel, service.clone(), clients);
                     tokio::spawn(serving.map(|()| drop(delays_the_stop)));
                 }
             }

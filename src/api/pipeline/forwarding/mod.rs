@@ -20,7 +20,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use http::HeaderMap;
-use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -31,7 +30,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tower::BoxError;
 use tracing::{debug, info};
 
-use crate::api::etcd::cluster::{Scheme, Schemes};
+use crate::api::etcd::cluster::Scheme;
 use crate::api::etcd::context::token_of;
 use crate::handlers::Server;
 use crate::net::backoff::Backoff;
@@ -84,17 +83,8 @@ enum State {
 }
 
 impl Forwarder {
-    /// Starts a forwarder on `runtime`. Responses that wait for their clients count in `budgets`.
-    pub(crate) fn start(
-        runtime: &Runtime,
-        server: &Server,
-        tunnels: Arc<dyn Tunnels>,
-        Schemes { peers, .. }: Schemes,
-        budgets: &RequestBudgets,
-    ) -> Self {
-        let forwarder = Self { state: watch::Sender::default(), peers };
-        runtime.spawn(forwarder.clone().run(server.clone(), tunnels, budgets.clone()));
-        forwarder
+    pub(crate) fn new(peers: Scheme) -> Self {
+        Self { state: watch::Sender::default(), peers }
     }
 
     /// Whether a tunnel would carry a password or a token in plain text that its client has sent
@@ -131,8 +121,13 @@ impl Forwarder {
     }
 
     /// Whenever `search` asks for a ready voter, keeps a tunnel to one open until the local member
-    /// can serve calls again.
-    async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>, budgets: RequestBudgets) {
+    /// can serve calls again. Responses that wait for their clients count in `budgets`.
+    pub(crate) async fn run(
+        self,
+        server: Server,
+        tunnels: Arc<dyn Tunnels>,
+        budgets: RequestBudgets,
+    ) {
         let started = Instant::now();
         loop {
             drop(self.state.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
@@ -255,8 +250,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(header, "value".parse().expect("text"));
             let exposes = |connection, peers| {
-                let forwarder = Forwarder { state: watch::Sender::default(), peers };
-                forwarder.would_expose(method, &headers, connection)
+                Forwarder::new(peers).would_expose(method, &headers, connection)
             };
             assert_eq!(exposes(&encrypted, Scheme::Http), has_secret, "{name} {header}");
             assert!(!exposes(&encrypted, Scheme::Https) && !exposes(&plain, Scheme::Http));
