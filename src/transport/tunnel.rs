@@ -152,10 +152,10 @@ mod tests {
         let _from_the_peer = peer.beat_replies.open(Config::new(1, id(1)).control);
         for is_connected in [true, false] {
             peer.set_connected(is_connected);
-            let at_caller = timeout(SILENCE_MAX / 2, loss_of_callee(Arc::clone(&peer))).await;
-            assert_eq!(at_caller.is_err(), is_connected);
-            let at_callee = timeout(SILENCE_MAX / 2, loss_of_caller(Arc::clone(&peer))).await;
-            at_callee.expect_err("the peer's connection is enough");
+            let outgoing = timeout(SILENCE_MAX / 2, loss_of_callee(Arc::clone(&peer))).await;
+            assert_eq!(outgoing.is_err(), is_connected);
+            let incoming = timeout(SILENCE_MAX / 2, loss_of_caller(Arc::clone(&peer))).await;
+            incoming.expect_err("the peer's connection is enough");
         }
     }
 }
