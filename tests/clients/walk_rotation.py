@@ -240,7 +240,8 @@ def failures_after_a_repair(site):
     site.start(3, PEERS=peers)
 
     def forwards():
-        return subprocess.run(site.etcdctl([3], "get", "key"), capture_output=True).returncode == 0
+        read = site.etcdctl([3], "get", "key")
+        return subprocess.run(read, check=False, capture_output=True).returncode == 0
 
     eventually("member 3 to forward", forwards)
     site.connect("go", [GO], [3])
