@@ -8,13 +8,14 @@ use std::time::Duration;
 use axum::Router;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::BodyExt;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service;
 
-use crate::api::etcd::context::{Call, Context};
+use crate::api::etcd::context::{Call, Context, caller_of};
 use crate::api::etcd::error::to_status;
 use crate::handlers::{Error, Server};
 use crate::net::listener::{Arrival, ClientConnection};
@@ -197,6 +198,7 @@ impl Shared {
     ) -> Response<Body> {
         let refusal = match self.divert(head, &mut request, connection.as_ref()).await {
             Ok(Some(upstream)) => {
+                let request = self.renewing_its_token(request);
                 return self.forwarded(head, connection).send(upstream, request).await;
             }
             Ok(None) => None,
@@ -211,6 +213,13 @@ impl Shared {
         };
         let Ok(response) = answer.await;
         response
+    }
+
+    /// Makes each message of a forwarded `request` renew its token here, as a direct one does.
+    fn renewing_its_token(&self, request: Request<Body>) -> Request<Body> {
+        let (context, caller) = (Arc::clone(&self.context), caller_of(request.headers(), None));
+        let renew = move |_: &_| context.server.renew_forwarded(&caller);
+        request.map(|body| Body::new(body.inspect_frame(renew)))
     }
 
     fn forwarded(self: Arc<Self>, head: Head, connection: Option<ClientConnection>) -> Forwarded {

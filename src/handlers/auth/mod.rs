@@ -180,6 +180,13 @@ impl Server {
         Ok(ReadPermit { revision })
     }
 
+    /// Counts a request that this member forwards as a use of the token of `caller`.
+    pub(crate) fn renew_forwarded(&self, caller: &Caller) {
+        if let Credentials::Token(token) = &caller.credentials {
+            self.tokens.renew_forwarded(token, SystemTime::now());
+        }
+    }
+
     /// Checks that `caller` may read this member's status.
     ///
     /// A member that cannot serve and knows no users yet answers anyone, as its `/status` does. It

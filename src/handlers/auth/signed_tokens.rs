@@ -13,11 +13,11 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::BoxFuture;
 use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
+use sha2::{Digest, Sha256};
 
 use crate::os::sync::MutexExt;
 
-use super::claims::{Claims, TokenSubject, UnverifiedSignature};
+use super::claims::{Claims, Signature, TokenSubject, UnverifiedSignature};
 use super::token_lifetime::Renewals;
 
 /// The format version, which is the first byte of a token's signed part.
@@ -36,6 +36,9 @@ type Clock = Box<dyn Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + 
 pub struct SignedTokens {
     ttl_ms: u64,
     renewals: Arc<Mutex<Renewals>>,
+    /// The renewals by calls that this member has forwarded, by [`digest`]. Their tokens are not
+    /// verified, so they must take no room from `renewals`.
+    forwarded: Mutex<Renewals>,
     /// The source of token timestamps. See [`Tokens::dated_by`](super::Tokens::dated_by).
     pub(super) clock: Option<Clock>,
 }
@@ -49,7 +52,12 @@ impl std::fmt::Debug for SignedTokens {
 impl SignedTokens {
     /// Tokens that expire `ttl` after their last use.
     pub(super) fn new(ttl: Duration) -> Self {
-        Self { ttl_ms: millis(ttl), renewals: Arc::default(), clock: None }
+        Self {
+            ttl_ms: millis(ttl),
+            renewals: Arc::default(),
+            forwarded: Mutex::default(),
+            clock: None,
+        }
     }
 
     /// Restores `saved` renewals. See [`Tokens::resume`](super::Tokens::resume).
@@ -94,9 +102,28 @@ impl SignedTokens {
     }
 
     fn renew(&self, token: &UnverifiedSignature, now_ms: u64) -> bool {
-        let mut renewals = self.renewals.locked();
-        renewals.renew(token.signature, token.until_ms, now_ms, self.ttl_ms)
+        let renew =
+            |until_ms| self.renewals.locked().renew(token.signature, until_ms, now_ms, self.ttl_ms);
+        renew(token.until_ms) || {
+            let forwarded_ms = self.forwarded.locked().until_ms(&digest(token));
+            renew(forwarded_ms)
+        }
     }
+
+    /// Renews a token that this member cannot verify, unless the token has expired.
+    pub(super) fn renew_forwarded(&self, token: &UnverifiedSignature, now: SystemTime) {
+        let now_ms = since_epoch_ms(now);
+        let until_ms = self.renewals.locked().until_ms(&token.signature).max(token.until_ms);
+        // A forged expiry time must not hold its entry for longer than a real one.
+        let until_ms = until_ms.min(now_ms.saturating_add(self.ttl_ms));
+        self.forwarded.locked().renew(digest(token), until_ms, now_ms, self.ttl_ms);
+    }
+}
+
+/// The id of an unverified token. The signature alone would let a copy with a later expiry time
+/// revive an expired token.
+fn digest(token: &UnverifiedSignature) -> Signature {
+    Sha256::new().chain_update(&token.signed).chain_update(token.signature).finalize().into()
 }
 
 /// The claims of a token. None if it is malformed.

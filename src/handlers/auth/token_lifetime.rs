@@ -57,6 +57,11 @@ impl Renewals {
         true
     }
 
+    /// The renewed expiry time of `token`, or 0.
+    pub(super) fn until_ms(&self, token: &Signature) -> u64 {
+        self.until_ms.get(token).copied().unwrap_or(0)
+    }
+
     pub(super) fn save(&self) -> Vec<u8> {
         let mut saved = Vec::new();
         for (token, until_ms) in &self.until_ms {

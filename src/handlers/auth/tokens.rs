@@ -89,6 +89,16 @@ impl Tokens {
         }
     }
 
+    /// Counts a forwarded call as a use of its `token`, so that the token is still valid when this
+    /// member serves the client itself.
+    pub(super) fn renew_forwarded(&self, token: &str, now: SystemTime) {
+        if let Self::Signed(tokens) = self
+            && let Some(token) = signed_tokens::read(token).and_then(|claims| claims.unverified)
+        {
+            tokens.renew_forwarded(&token, now);
+        }
+    }
+
     /// The user named in a token, for the fuzzers. Only JSON Web Tokens are verified here.
     #[cfg(feature = "sim")]
     pub fn user_in(&self, token: &str) -> Option<String> {
@@ -140,6 +150,23 @@ mod tests {
         assert!(!is_valid(&issuer, &token, b"secret", 7, 300), "renewals are local to a member");
         assert!(is_valid(&other, &token, b"secret", 7, 598), "each use renews it");
         assert!(!is_valid(&other, &token, b"secret", 7, 598 + 300));
+    }
+
+    #[test]
+    fn forwarded_use_renews_a_token_but_revives_none() {
+        let tokens = Tokens::signed(TTL);
+        let issue = |user, now| tokens.issue(&subject(user, b"secret"), at(now)).expect("signed");
+        let (used, expired) = (issue("ann", 0), issue("bob", 0));
+        let later = issue("bob", 1000);
+        let part = |token: &str, at| token.split('.').nth(at).expect("two parts").to_owned();
+        let forged = format!("{}.{}", part(&later, 0), part(&expired, 1));
+        tokens.renew_forwarded(&used, at(299));
+        for token in [&used, &expired, &forged] {
+            tokens.renew_forwarded(token, at(500));
+        }
+        let valid =
+            [used, expired, forged].map(|token| is_valid(&tokens, &token, b"secret", 7, 700));
+        assert_eq!(valid, [true, false, false]);
     }
 
     #[test]

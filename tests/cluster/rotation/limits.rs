@@ -66,6 +66,28 @@ async fn oversized_message_ends_a_forwarded_watch_like_a_direct_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_in_use_through_a_forwarding_member_is_still_valid_when_that_member_recovers() {
+    const TTL: std::time::Duration = std::time::Duration::from_secs(10);
+    let options = linked().env("RAFT_AUTH_TOKEN_TTL_MS", &TTL.as_millis().to_string());
+    let (mut cluster, leader) = with_users(options).await;
+    let root = login(&mut cluster, leader, "root").await;
+    done(&mut cluster, leader, "maintenance/transfer-leadership", &root, r#"{"targetID":1}"#).await;
+    keep_starting(&mut cluster).await;
+    let idle = login(&mut cluster, 3, "root").await;
+    let used = login(&mut cluster, 3, "ann").await;
+    let expiry = tokio::time::Instant::now() + TTL;
+    while expiry.elapsed().is_zero() {
+        done(&mut cluster, 3, "kv/put", &used, PUT).await;
+        tokio::time::sleep(TTL / 50).await;
+    }
+    cluster.net().heal();
+    while !done(&mut cluster, 3, "kv/put", &used, PUT).await.contains(r#""member_id":"3""#) {
+        assert!(expiry.elapsed() < TIMEOUT, "member 3 does not recover");
+    }
+    assert_eq!(call(&mut cluster, 3, "kv/put", &idle, PUT).await.status, 401);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn secret_that_arrived_encrypted_is_not_forwarded_without_peer_tls() {
     let files = Files::new();
     let mut cluster = files.cluster(linked()).await;
