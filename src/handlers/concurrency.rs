@@ -40,7 +40,7 @@ const ABANDONED_MAX: usize = 4096;
 const DELETIONS_MAX: usize = 64;
 
 /// The TTL in seconds of the lease that a client gets if it supplies none. etcd uses the same TTL.
-const SESSION_TTL_S: i64 = 60;
+pub(crate) const SESSION_TTL_S: i64 = 60;
 
 /// A client's place in the wait queue of a lock or an election.
 #[derive(Clone, Debug)]

@@ -42,6 +42,7 @@ pub use auth::{
     Tokens, WatchOwner,
 };
 pub use compactor::Retention;
+pub(crate) use concurrency::SESSION_TTL_S;
 pub(crate) use corruption::Divergence;
 pub use election::{LeaderKey, Observer, Won};
 pub use error::Error;

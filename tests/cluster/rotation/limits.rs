@@ -68,7 +68,7 @@ async fn oversized_message_ends_a_forwarded_watch_like_a_direct_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_in_use_through_a_forwarding_member_is_still_valid_when_that_member_recovers() {
     const TTL: std::time::Duration = std::time::Duration::from_secs(10);
-    let options = linked().env("RAFT_AUTH_TOKEN_TTL_MS", &TTL.as_millis().to_string());
+    let options = linked().env("RAFT_AUTH_TOKEN_TTL_MS", TTL.as_millis().to_string());
     let (mut cluster, leader) = with_users(options).await;
     let root = login(&mut cluster, leader, "root").await;
     done(&mut cluster, leader, "maintenance/transfer-leadership", &root, r#"{"targetID":1}"#).await;

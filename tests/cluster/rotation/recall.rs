@@ -77,7 +77,7 @@ async fn forwarded_watch_lasts_until_its_member_recovers_and_resumes_without_a_g
     );
     let resumed = watches::open(&client, watches::everything(last.unwrap() + 1)).await;
     write_and_watch(&mut resumed.expect("a watch")).await.expect("member 3 serves the watch");
-    assert_eq!(revisions, Vec::from_iter(2..=*revisions.last().unwrap()));
+    assert_eq!(revisions, (2..=*revisions.last().unwrap()).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,8 +86,9 @@ async fn wait_for_a_lock_moves_to_its_recovered_member_and_keeps_its_place() {
     let leader = cluster.new_client(1);
     let queue = async || leader.range(range("lock/", "lock0")).await.expect("read").kvs;
     let mut calls = Vec::new();
-    for member in [1, 3, 1] {
-        let request = LockRequest { name: "lock".into(), lease: grant(&leader, 600).await };
+    for (member, has_lease) in [(1, true), (3, true), (3, false), (1, true)] {
+        let lease = if has_lease { grant(&leader, 600).await } else { 0 };
+        let request = LockRequest { name: "lock".into(), lease };
         let mut locks = LockClient::new(cluster.new_client(member).channel());
         calls.push(tokio::spawn(async move { locks.lock(request).await }));
         eventually("the call to join the queue", async || {
@@ -96,13 +97,14 @@ async fn wait_for_a_lock_moves_to_its_recovered_member_and_keeps_its_place() {
         .await;
     }
     recover(&mut cluster).await;
-    eventually("member 3 to take the key over", async || {
-        queue().await.iter().any(|key| key.version == 2).then_some(()).ok_or_else(String::new)
+    eventually("member 3 to take the keys over", async || {
+        let moved = queue().await.iter().filter(|key| key.version == 2).count();
+        (moved == 2).then_some(()).ok_or_else(String::new)
     })
     .await;
     // A clean stop deletes the keys of the calls that still wait at that member.
     cluster.stop(2).await;
-    for (call, member) in calls.into_iter().zip([1, 3, 1]) {
+    for (call, member) in calls.into_iter().zip([1, 3, 3, 1]) {
         let held = timeout(TIMEOUT, call).await.expect("the call's turn").expect("no panic");
         let held = held.expect("the lock").into_inner();
         assert_eq!(held.header.unwrap().member_id, member);

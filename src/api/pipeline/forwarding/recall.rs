@@ -14,20 +14,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, StreamExt};
-use http::{Request, Response};
+use http::request::Parts;
+use http::{Request, Response, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use prost::Message;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::etcd::context::decode;
 use crate::api::etcd::error::to_status;
+use crate::handlers::SESSION_TTL_S;
 use crate::node::RequestError;
+use crate::proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
 use crate::proto::frame;
-use crate::proto::v3lockpb::LockRequest;
+use crate::proto::v3electionpb::CampaignRequest;
 use crate::telemetry::metrics::RpcKind;
 
 use super::super::methods::{LEASE, LONG, Method};
@@ -95,6 +98,8 @@ impl Forwarded {
             Ok(message) => message.to_bytes(),
             Err(status) => return status.into_http(),
         };
+        // If the grant fails, the voter reports the cause in the form of the call's own errors.
+        let message = with_lease(&upstream, &self.origin, &head, &message).await.unwrap_or(message);
         let copy = || Request::from_parts(head.clone(), Body::new(Full::new(message.clone())));
         let (recovery, request) = (upstream.recovery.clone(), copy());
         let mut at_voter = Box::pin(async move {
@@ -107,11 +112,8 @@ impl Forwarded {
         }
         let mut here = (self.serve_again)(copy());
         // The voter deletes the key of a cancelled call, unless a later call has taken it over. So
-        // the overlap keeps the client's place in the queue. Without a lease, each call has its own
-        // key, and the first call would only block the second.
-        if has_lease(message)
-            && let Ok(response) = timeout(OVERLAP, &mut here).await
-        {
+        // the overlap keeps the client's place in the queue.
+        if let Ok(response) = timeout(OVERLAP, &mut here).await {
             return response;
         }
         drop(at_voter);
@@ -154,6 +156,32 @@ impl Forwarded {
     }
 }
 
+/// Grants the lease that the voter would grant for a `Lock` or a `Campaign` without one, and adds
+/// it to the framed `message`. The repeated call would otherwise get a second lease and a second
+/// key. `None` if the call has a lease, or if the grant fails.
+async fn with_lease(
+    upstream: &Upstream,
+    origin: &Origin,
+    head: &Parts,
+    message: &Bytes,
+) -> Option<Bytes> {
+    // A `CampaignRequest` has all fields of a `LockRequest`, under the same numbers.
+    let call: CampaignRequest = unframed(message.clone())?;
+    if call.lease != 0 {
+        return None;
+    }
+    let grant = frame::encode(&LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 });
+    let mut grant = Request::from_parts(head.clone(), Body::new(Full::new(grant)));
+    *grant.uri_mut() = Uri::from_static("/etcdserverpb.Lease/LeaseGrant");
+    let response = upstream.relay(RequestKind::Single, grant, origin, pending()).await;
+    let granted: LeaseGrantResponse = unframed(response.collect().await.ok()?.to_bytes())?;
+    Some(frame::encode(&CampaignRequest { lease: granted.id, ..call }))
+}
+
+fn unframed<M: Message + Default>(message: Bytes) -> Option<M> {
+    M::decode(frame::payload(message, usize::MAX).ok()?).ok()
+}
+
 async fn after_grace(recovery: CancellationToken) {
     recovery.cancelled().await;
     sleep(GRACE).await;
@@ -162,13 +190,6 @@ async fn after_grace(recovery: CancellationToken) {
 async fn stop(mut stopping: watch::Receiver<bool>) -> Status {
     drop(stopping.wait_for(|is_stopping| *is_stopping).await);
     to_status(RequestError::Stopped)
-}
-
-/// Whether the framed `message` of a `Lock` or a `Campaign` names a lease. Both requests have the
-/// lease in the same field.
-fn has_lease(message: Bytes) -> bool {
-    let request = frame::payload(message, usize::MAX).and_then(decode::<LockRequest>);
-    request.is_ok_and(|request| request.lease != 0)
 }
 
 fn is_clean_end(frame: &Frame<Bytes>) -> bool {
