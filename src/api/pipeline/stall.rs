@@ -54,6 +54,7 @@ impl Stall {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::listener::{Connections, ForwardedClient};
     use crate::telemetry::metrics::PortMetrics;
 
     /// How long a stalled response survives while its connection delivers `bytes_per_s`.
@@ -67,6 +68,16 @@ mod tests {
         }
         assert_eq!(counts.calls_timed_out.get(), 1);
         start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn voter_leaves_the_short_timeout_of_a_forwarded_response_to_the_forwarding_member() {
+        let port = Connections::new("clients", 1, PortMetrics::default());
+        let connection = port.forwarded.of(&ForwardedClient::default());
+        let mut stall = Stall::new(&connection.client.traffic);
+        assert!(!stall.is_over_limit(STALL_TIMEOUT));
+        tokio::time::advance(STALL_MAX).await;
+        assert!(stall.is_over_limit(STALL_MAX));
     }
 
     #[tokio::test(start_paused = true)]

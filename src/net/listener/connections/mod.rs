@@ -74,7 +74,7 @@ pub struct Connections {
     requests_max: u32,
     began: Instant,
     table: Mutex<Table>,
-    pub(super) forwarded: ForwardedConnections,
+    pub(crate) forwarded: ForwardedConnections,
     frames: Mutex<TokenBucket>,
     /// The number of connections with an unfinished header block.
     unfinished_headers: AtomicUsize,
