@@ -26,7 +26,7 @@ use crate::telemetry::metrics::{RpcKind, Rpcs};
 use super::answer::{Answer, MultiplexFuture};
 use super::diversion::{Destination, Diversion};
 use super::failover::{Client, Failover, Retry};
-use super::forwarding::{Forwarded, Forwarder, Origin, Upstream};
+use super::forwarding::{ForwardedCall, Forwarder, RealClient, Upstream};
 use super::methods::{AUDITED, LEARNER, METHODS, Method, OWN, WATCH};
 use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
@@ -222,12 +222,16 @@ impl Shared {
         request.map(|body| Body::new(body.inspect_frame(renew)))
     }
 
-    fn forwarded(self: Arc<Self>, head: Head, connection: Option<ClientConnection>) -> Forwarded {
+    fn forwarded(
+        self: Arc<Self>,
+        head: Head,
+        connection: Option<ClientConnection>,
+    ) -> ForwardedCall {
         let Failover { method, client, .. } = head.failover;
         let uses_json = client == Client::Json;
-        Forwarded {
+        ForwardedCall {
             method,
-            origin: Origin { connection: connection.clone().unwrap_or_default(), uses_json },
+            client: RealClient { connection: connection.clone().unwrap_or_default(), uses_json },
             stopping: self.context.server.health().stopping(),
             serve_again: Box::new(move |request| self.defer(head, request, connection)),
         }

@@ -42,8 +42,8 @@ use super::budgets::RequestBudgets;
 use super::methods::{Method, PASSWORD};
 
 pub(super) use metadata::take_client;
-pub(super) use recall::Forwarded;
-pub(super) use upstream::{Origin, Upstream};
+pub(super) use recall::ForwardedCall;
+pub(super) use upstream::{RealClient, Upstream};
 
 /// Calls wait for a ready voter only during this initial period of the search for one. The period
 /// is long enough to connect and to hold an election. Later calls do not wait, so a partitioned
@@ -137,22 +137,22 @@ impl Forwarder {
                 }
             };
             let recovery = CancellationToken::new();
-            let dialer = Dialer { tunnels: &*tunnels, budgets: &budgets, recovery };
+            let voters = VoterSearch { tunnels: &*tunnels, budgets: &budgets, recovery };
             tokio::select! {
                 () = recovered => {}
-                () = self.follow_ready_voters(&dialer, started) => {}
+                () = self.follow_ready_voters(&voters, started) => {}
             }
             self.state.send_replace(State::Idle);
-            dialer.recovery.cancel();
+            voters.recovery.cancel();
         }
     }
 
-    async fn follow_ready_voters(&self, dialer: &Dialer<'_>, started: Instant) {
+    async fn follow_ready_voters(&self, voters: &VoterSearch<'_>, started: Instant) {
         loop {
             // If no peer is reachable, measure `SEARCH_WAIT` from startup. Calls then wait only
             // while the first peer connections are being established.
-            let since = if dialer.tunnels.peers().is_empty() { started } else { Instant::now() };
-            let mut search = pin!(dialer.first_ready_voter());
+            let since = if voters.tunnels.peers().is_empty() { started } else { Instant::now() };
+            let mut search = pin!(voters.first_ready_voter());
             let found = timeout_at(since + SEARCH_WAIT, &mut search).await;
             let ReadyVoter { id, upstream, mut health } = if let Ok(voter) = found {
                 voter
@@ -177,14 +177,14 @@ struct ReadyVoter {
 }
 
 /// Opens the tunnels of one period in which this member cannot serve.
-struct Dialer<'a> {
+struct VoterSearch<'a> {
     tunnels: &'a dyn Tunnels,
     budgets: &'a RequestBudgets,
     /// Cancelled at the end of the period.
     recovery: CancellationToken,
 }
 
-impl Dialer<'_> {
+impl VoterSearch<'_> {
     /// Dials all peers at once, and returns the first that is ready, usually the nearest. That peer
     /// is a voter, because learners refuse tunnels.
     async fn first_ready_voter(&self) -> ReadyVoter {

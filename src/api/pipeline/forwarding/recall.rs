@@ -35,7 +35,7 @@ use crate::telemetry::metrics::RpcKind;
 
 use super::super::methods::{LEASE, LONG, Method};
 use super::super::request_body::RequestKind;
-use super::upstream::{Origin, Upstream};
+use super::upstream::{RealClient, Upstream};
 
 /// How long a watch or a `Lock` stays at the voter after the recovery. In this time, a watch for a
 /// single event normally ends by itself. A `Lock` writes its key, which must not happen after the
@@ -48,9 +48,9 @@ const OVERLAP: Duration = Duration::from_secs(1);
 const RECALLED: &str = "etcdserver: member has stopped forwarding: open the stream again";
 
 /// A call that is about to be forwarded.
-pub(in super::super) struct Forwarded {
+pub(in super::super) struct ForwardedCall {
     pub(in super::super) method: &'static Method,
-    pub(in super::super) origin: Origin,
+    pub(in super::super) client: RealClient,
     /// Becomes true when this member stops.
     pub(in super::super) stopping: watch::Receiver<bool>,
     /// Serves a request as if it had just arrived from the same client.
@@ -59,7 +59,7 @@ pub(in super::super) struct Forwarded {
 
 type ServeAgain = Box<dyn FnOnce(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send>;
 
-impl Forwarded {
+impl ForwardedCall {
     pub(in super::super) async fn send(
         self,
         upstream: Upstream,
@@ -67,7 +67,7 @@ impl Forwarded {
     ) -> Response<Body> {
         let method = self.method;
         if !method.is(LONG) {
-            upstream.relay(RequestKind::Single, request, &self.origin, pending()).await
+            upstream.relay(RequestKind::Single, request, &self.client, pending()).await
         } else if method.service == LEASE {
             self.continue_on_recovery(upstream, request).await
         } else if method.kind == RpcKind::Unary {
@@ -85,7 +85,7 @@ impl Forwarded {
                 status = stop(self.stopping) => status,
             }
         };
-        upstream.relay(RequestKind::Stream, request, &self.origin, end).await
+        upstream.relay(RequestKind::Stream, request, &self.client, end).await
     }
 
     async fn repeat_on_recovery(
@@ -99,11 +99,11 @@ impl Forwarded {
             Err(status) => return status.into_http(),
         };
         // If the grant fails, the voter reports the cause in the form of the call's own errors.
-        let message = with_lease(&upstream, &self.origin, &head, &message).await.unwrap_or(message);
+        let message = with_lease(&upstream, &self.client, &head, &message).await.unwrap_or(message);
         let copy = || Request::from_parts(head.clone(), Body::new(Full::new(message.clone())));
         let (recovery, request) = (upstream.recovery.clone(), copy());
         let mut at_voter = Box::pin(async move {
-            upstream.relay(RequestKind::Stream, request, &self.origin, stop(self.stopping)).await
+            upstream.relay(RequestKind::Stream, request, &self.client, stop(self.stopping)).await
         });
         tokio::select! {
             biased;
@@ -139,7 +139,7 @@ impl Forwarded {
         });
         let request = Request::from_parts(head.clone(), Body::new(StreamBody::new(until_recovery)));
         let response =
-            upstream.relay(RequestKind::Stream, request, &self.origin, stop(self.stopping)).await;
+            upstream.relay(RequestKind::Stream, request, &self.client, stop(self.stopping)).await;
         if response.headers().contains_key(Status::GRPC_STATUS) {
             return response;
         }
@@ -161,7 +161,7 @@ impl Forwarded {
 /// key. `None` if the call has a lease, or if the grant fails.
 async fn with_lease(
     upstream: &Upstream,
-    origin: &Origin,
+    client: &RealClient,
     head: &Parts,
     message: &Bytes,
 ) -> Option<Bytes> {
@@ -173,7 +173,7 @@ async fn with_lease(
     let grant = frame::encode(&LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 });
     let mut grant = Request::from_parts(head.clone(), Body::new(Full::new(grant)));
     *grant.uri_mut() = Uri::from_static("/etcdserverpb.Lease/LeaseGrant");
-    let response = upstream.relay(RequestKind::Single, grant, origin, pending()).await;
+    let response = upstream.relay(RequestKind::Single, grant, client, pending()).await;
     let granted: LeaseGrantResponse = unframed(response.collect().await.ok()?.to_bytes())?;
     Some(frame::encode(&CampaignRequest { lease: granted.id, ..call }))
 }

@@ -39,12 +39,12 @@ pub(in super::super) struct Upstream {
 
 /// The client of a forwarded call.
 #[derive(Default)]
-pub(in super::super) struct Origin {
+pub(in super::super) struct RealClient {
     pub(in super::super) connection: ClientConnection,
     pub(in super::super) uses_json: bool,
 }
 
-impl Origin {
+impl RealClient {
     fn described(&self) -> ForwardedClient {
         ForwardedClient {
             address: self.connection.address(),
@@ -79,10 +79,10 @@ impl Upstream {
         &self,
         kind: RequestKind,
         request: Request<Body>,
-        origin: &Origin,
+        client: &RealClient,
         interruption: impl Future<Output = Status> + Send + 'static,
     ) -> Response<Body> {
-        let head = metadata::head(&request, &origin.described());
+        let head = metadata::head(&request, &client.described());
         let calls = self.calls.clone().ready().await;
         let Ok((response, mut outbound)) =
             calls.and_then(|mut calls| calls.send_request(head, false))
@@ -109,8 +109,8 @@ impl Upstream {
             return Response::from_parts(head, Body::empty());
         }
         // Only this member sees the client's socket, so it decides whether the client has stalled.
-        let stall = (kind == RequestKind::Single).then(|| Stall::new(&origin.connection.traffic));
-        let memory = self.budgets.reservation(&origin.connection, kind);
+        let stall = (kind == RequestKind::Single).then(|| Stall::new(&client.connection.traffic));
+        let memory = self.budgets.reservation(&client.connection, kind);
         let (inflow, body) = Inflow::of_response(memory, stall);
         tokio::spawn(inflow.run(inbound, interruption));
         Response::from_parts(head, body)
@@ -130,7 +130,9 @@ impl Service<Request<Body>> for Upstream {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let upstream = self.clone();
         Box::pin(async move {
-            Ok(upstream.relay(RequestKind::Stream, request, &Origin::default(), pending()).await)
+            Ok(upstream
+                .relay(RequestKind::Stream, request, &RealClient::default(), pending())
+                .await)
         })
     }
 }

@@ -1,8 +1,8 @@
 //! Moves the body of a forwarded call into and out of its HTTP/2 stream in a tunnel (ADR 51).
 //!
 //! h2 keeps each unread frame apart, and closes a connection that has too many of them. In a
-//! tunnel, one client that stops reading would so end the calls of all clients. An [`Inflow`]
-//! therefore reads every frame at once, into one buffer that counts as the client's memory. It
+//! tunnel, one client that stops reading could thereby end the calls of all clients. An
+//! [`Inflow`] reads every frame at once, into one buffer that counts as the client's memory. It
 //! opens the stream's window only as the reader takes the data. hyper cannot do that, so both ends
 //! of a tunnel use h2 directly.
 
