@@ -115,3 +115,47 @@ async fn until<T>(limit: Option<Instant>, work: impl Future<Output = T>) -> Opti
         None => Some(work.await),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::FutureExt;
+
+    use super::super::methods::METHODS;
+    use super::*;
+    use crate::handlers::ResponseMemory;
+    use crate::node::Handle;
+
+    #[tokio::test]
+    async fn draining_member_refuses_a_confidential_call_only_if_its_client_fails_over() {
+        for (is_draining, is_confidential, fails_over, is_refused) in [
+            (true, true, true, true),
+            (true, true, false, false),
+            (true, false, true, false),
+            (false, true, true, false),
+        ] {
+            let (handle, _ends) = Handle::for_tests(Arc::default(), Vec::new());
+            if is_draining {
+                assert_eq!(handle.drain().now_or_never(), None);
+            }
+            let memory = ResponseMemory::new(0, std::sync::mpsc::sync_channel(0).0);
+            let diversion = Diversion {
+                server: &Server::new(handle, memory),
+                forwarder: None,
+                is_confidential,
+                method: METHODS.iter().find(|method| method.name == "Put").expect("a method"),
+                needs: Needs::Quorum,
+                requires_leader: false,
+                timeout: None,
+                fails_over,
+            };
+            let is_expected = match diversion.destination().await {
+                Destination::Elsewhere(_) => is_refused,
+                Destination::Here => !is_refused,
+                Destination::Peer(_) | Destination::Nowhere(_) => false,
+            };
+            assert!(is_expected, "{is_draining} {is_confidential} {fails_over}");
+        }
+    }
+}

@@ -172,6 +172,23 @@ mod tests {
     }
 
     #[test]
+    fn only_a_go_clients_watch_or_keep_alive_without_a_token_is_simply_reopened() {
+        for (name, client, header, expected) in [
+            ("Watch", Client::Go, "hasleader", true),
+            ("LeaseKeepAlive", Client::OldGo, "hasleader", true),
+            ("Watch", Client::Go, "token", false),
+            ("Watch", Client::Grpc, "hasleader", false),
+            ("RangeStream", Client::Go, "hasleader", false),
+            ("Range", Client::Go, "hasleader", false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(header, "true".parse().expect("text"));
+            let found = call(name, client).is_simply_reopened(&headers);
+            assert_eq!(found, expected, "{name} {client:?} {header}");
+        }
+    }
+
+    #[test]
     fn goaway_is_sent_only_to_client_libraries_that_retry_after_it() {
         for (name, client, agent, expected) in [
             ("Put", Client::Go, "grpc-go/1.71.1", Retry::ByStatus),
