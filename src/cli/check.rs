@@ -98,10 +98,39 @@ impl Report {
             return;
         }
         let preview = pod::check_layout(config, pod).and_then(|()| preview(config));
+        if pod_check::is_unlisted(config, pod) {
+            return self.unlisted_pod(config, pod, preview);
+        }
         if let Ok(Preview::Due(content)) = &preview {
             self.refusals.extend(pod_check::faults(config, pod, content));
         }
         self.directory(config, preview);
+    }
+
+    /// Reports on a pod that the import does not need. Missing or damaged data are no fault here:
+    /// if the pod is a voter, the checks of the listed pods fail.
+    fn unlisted_pod(
+        &mut self,
+        config: &NodeConfig,
+        pod: &Pod,
+        preview: Result<Preview, StartError>,
+    ) {
+        let mut lines = vec![
+            "etcd's pod is not ready. Unless another report names the pod as a voter, the import \
+             does not need this volume"
+                .to_owned(),
+        ];
+        match preview {
+            Ok(Preview::Due(content)) => {
+                self.refusals.extend(pod_check::unlisted_fault(config, pod, &content));
+            }
+            Ok(Preview::NoData | Preview::Lost | Preview::Imported) => {}
+            Err(error) => lines.push(format!(
+                "if the new pod does not start, delete this claim once the other pods serve. The \
+                 volume cannot be used: {error}"
+            )),
+        }
+        self.section("Data", &lines);
     }
 
     fn certificates(&mut self, config: &NodeConfig, security: Result<Security, StartError>) {

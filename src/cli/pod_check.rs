@@ -1,7 +1,8 @@
 //! The dry run's checks for a pod that is to replace an etcd pod (ADR 58).
 //!
-//! The chart runs the dry run on the volume of each etcd pod, and lists those pods in `RAFT_JOIN`.
-//! Every volume must name exactly those pods as members, because the import waits for all voters.
+//! The chart lists the pods that it takes for etcd's members in `RAFT_JOIN`, and runs the dry run
+//! on the volume of each. Each of those volumes must name exactly the listed pods as members,
+//! because the import waits for all voters. Any other pod only joins the imported cluster.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,11 +24,43 @@ use super::preview::Content;
 /// The disk space for a member's first log segments.
 const LOG_BYTES: u64 = 64 << 20;
 
-/// Lists the problems that would keep the cluster from serving after the migration.
+const REPAIR_GUIDE: &str = "\"An unready pod of etcd\" in deploy/helm/README.md";
+
+/// The ordinals of the pods in `RAFT_JOIN`.
+fn listed_pods(config: &NodeConfig, pod: &Pod) -> BTreeSet<u64> {
+    config.join.iter().filter_map(|address| pod.address.ordinal_of(address.as_str())).collect()
+}
+
+/// Whether the import is to go without this pod, because `RAFT_JOIN` lists only other pods.
+pub(super) fn is_unlisted(config: &NodeConfig, pod: &Pod) -> bool {
+    let listed = listed_pods(config, pod);
+    !listed.is_empty() && !listed.contains(&pod.address.ordinal)
+}
+
+/// Reports an unlisted pod whose volume would be imported as a second cluster.
+pub(super) fn unlisted_fault(config: &NodeConfig, pod: &Pod, content: &Content) -> Option<String> {
+    second_cluster_fault(&pod.address, &listed_pods(config, pod), &content.members)
+}
+
+fn second_cluster_fault(
+    pod_address: &PodAddress,
+    listed: &BTreeSet<u64>,
+    members: &[Member],
+) -> Option<String> {
+    let is_listed = |member: &Member| {
+        pod_address.ordinal_of(member.address()).is_some_and(|ordinal| listed.contains(&ordinal))
+    };
+    (!members.iter().any(is_listed)).then(|| {
+        format!(
+            "no ready pod is a member of this volume's cluster, so this pod could serve other data \
+             than the ready pods. Find out which data your clients need, and see {REPAIR_GUIDE}"
+        )
+    })
+}
+
+/// Lists the problems of a listed pod that would keep the cluster from serving after the migration.
 pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<String> {
-    let ordinals =
-        config.join.iter().filter_map(|address| pod.address.ordinal_of(address.as_str()));
-    let mut faults = member_faults(&pod.address, &ordinals.collect(), &content.members);
+    let mut faults = member_faults(&pod.address, &listed_pods(config, pod), &content.members);
     faults.extend(scheme_fault(&content.members, config.peer_tls.is_some()));
     let volume = pod.volume.display();
     if !may_write(&pod.volume) {
@@ -46,35 +79,35 @@ pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<S
     faults
 }
 
-/// Reports voters without a pod, and pods without a member. `ordinals` identifies etcd's pods.
+/// Reports voters without a listed pod, and listed pods without a member.
 fn member_faults(
     pod_address: &PodAddress,
-    ordinals: &BTreeSet<u64>,
+    listed: &BTreeSet<u64>,
     members: &[Member],
 ) -> Vec<String> {
     // Skip the address check for a single-member cluster. No peer connects to that member, so its
     // address may still be the default.
-    if members.len() == 1 && ordinals.len() == 1 {
+    if members.len() == 1 && listed.len() == 1 {
         return Vec::new();
     }
-    let (mut unlisted, mut faults) = (ordinals.clone(), Vec::new());
+    let (mut without_member, mut faults) = (listed.clone(), Vec::new());
     for member in members {
         let has_pod = pod_address
             .ordinal_of(member.address())
-            .is_some_and(|ordinal| unlisted.remove(&ordinal));
+            .is_some_and(|ordinal| without_member.remove(&ordinal));
         if !has_pod && !member.is_learner {
             faults.push(format!(
-                "the voter at {} has no pod, and the import would wait for it. Remove the voter \
-                 with `etcdctl member remove {:x}`",
-                member.address(),
-                member.id
+                "the voter {:x} at {} has no ready pod, and the import needs every voter. The pod \
+                 may only be slow: see {REPAIR_GUIDE}",
+                member.id,
+                member.address()
             ));
         }
     }
-    faults.extend(unlisted.into_iter().map(|ordinal| {
+    faults.extend(without_member.into_iter().map(|ordinal| {
         format!(
-            "the pod {} is not a member of this volume's cluster. Compare `etcdctl member list` in \
-             all pods, and repair etcd until all of them are members of one cluster",
+            "the pod {} is not a member of this volume's cluster. The pod's member was removed, \
+             or belongs to another cluster: see {REPAIR_GUIDE}",
             pod_address.name_of(ordinal)
         )
     }));
@@ -159,13 +192,43 @@ mod tests {
             (2, vec![voter(0), voter(1)], None),
             (2, vec![voter(0), voter(1), member(2, true)], None),
             (1, vec![at("localhost:2380")], None),
-            (2, vec![voter(0), voter(1), voter(2)], Some("member remove a2")),
-            (1, vec![voter(0), at("kv-1.all.other.svc:2380")], Some("member remove b")),
+            (2, vec![voter(0), voter(1), voter(2)], Some("voter a2 at kv-2")),
+            (1, vec![voter(0), at("kv-1.all.other.svc:2380")], Some("voter b at kv-1")),
             (2, vec![voter(0)], Some("kv-1 is not a member")),
         ] {
             let faults = member_faults(&pod_address, &(0..pods).collect(), &members);
             assert_eq!(faults.len(), usize::from(expected.is_some()), "{faults:?}");
             assert!(expected.is_none_or(|text| faults[0].contains(text)), "{faults:?}");
+        }
+    }
+
+    #[test]
+    fn migration_check_demands_no_pod_of_a_removed_member() {
+        let pod_address = PodAddress::parse("kv-2.all.apps.svc:2380").unwrap();
+        for (listed, voters, missing) in [
+            (&[2][..], &[2][..], 0),
+            (&[0, 2], &[0, 2], 0),
+            (&[2], &[1, 2], 1),
+            (&[2], &[0, 1, 2], 2),
+        ] {
+            let members: Vec<_> = voters.iter().map(|ordinal| member(*ordinal, false)).collect();
+            let faults = member_faults(&pod_address, &listed.iter().copied().collect(), &members);
+            assert_eq!(faults.len(), missing, "{faults:?}");
+        }
+    }
+
+    #[test]
+    fn migration_check_refuses_an_unlisted_pod_only_if_its_cluster_has_no_listed_pod() {
+        let pod_address = PodAddress::parse("kv-0.all.apps.svc:2380").unwrap();
+        let voter = |ordinal| member(ordinal, false);
+        for (members, is_refused) in [
+            (vec![voter(0), voter(1), voter(2)], false),
+            (vec![voter(2)], false),
+            (vec![voter(0), voter(1)], true),
+            (vec![Member::new(0xb, "", "localhost:2380", false)], true),
+        ] {
+            let fault = second_cluster_fault(&pod_address, &BTreeSet::from([2]), &members);
+            assert_eq!(fault.is_some(), is_refused, "{members:?}");
         }
     }
 
