@@ -9,6 +9,11 @@ initialReplicas: null
 # An image of raft-node, as REPOSITORY:TAG. With it, the chart stands in for Bitnami's etcd chart,
 # and takes that chart's names and values: see README.md.
 raftNodeImage: ""
+# Only for `helm template`: adds the pods that check a migration while etcd serves. See README.md.
+preflight: false
+# The ordinals of the pods whose claims that check reads. They must be exactly etcd's members, or
+# none. Unset: the ready pods count as the members, or all pods if no pod is ready.
+preflightClaims: null
 # Only for `helm template`: adds the pods of the revert to Bitnami's chart. See README.md.
 revertToEtcd: false
 
@@ -99,7 +104,7 @@ restore:
   volume: {}
   file: ""
   # Raises the revision, so that clients reload their caches: `auto` exceeds every earlier
-  # revision, and a number is added to the backup's. Images before 0.5.0 need a number.
+  # revision, and a number is added to the backup's.
   bumpRevision: auto
 
 # Like `raftNodeImage`, but with this chart's labels and values, and only on claims that have etcd's
@@ -166,6 +171,8 @@ priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
 
+# On OpenShift, the chart leaves out each id that is 65532, so that the namespace assigns the ids.
+# `global.compatibility.openshift.adaptSecurityContext: disabled` keeps them.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

@@ -10,9 +10,7 @@
 {{- if ne (toString $container.enabled) "false" }}
 {{- range $key, $value := omit $container "enabled" }}{{ $_ := set $context $key $value }}{{ end }}
 {{- end }}
-{{- $adapts := dig "compatibility" "openshift" "adaptSecurityContext" "auto" $s.global }}
-{{- $isOpenShift := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
-{{- $assignsIds := or (eq $adapts "force") (and (eq $adapts "auto") $isOpenShift) }}
+{{- $assignsIds := include "raft-node.assignsIds" . }}
 {{- range list "runAsUser" "runAsGroup" "fsGroup" }}
 {{- /* The user of Bitnami's image owns etcd's files. */}}
 {{- if eq (get $pod . | int) 65532 }}{{ $_ := set $pod . 1001 }}{{ end }}

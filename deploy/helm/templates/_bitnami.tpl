@@ -106,7 +106,7 @@ values as templates, and also takes them as text.
     nodeSelector tolerations topologySpreadConstraints priorityClassName schedulerName
     runtimeClassName podLabels commonLabels podAnnotations podSecurityContext securityContext
     containerSecurityContext resourcesPreset commonAnnotations hostAliases shareProcessNamespace
-    automountServiceAccountToken containerPorts`
+    automountServiceAccountToken containerPorts preflightClaims`
   "auth" "rootPassword existingSecret existingSecretKey rbac client peer"
   "tls" "client peer"
   "image" "pullPolicy pullSecrets"

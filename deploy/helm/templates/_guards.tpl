@@ -4,14 +4,11 @@ cluster worse off, or would not do what the values ask for.
 */}}
 {{- define "raft-node.guard" -}}
 {{- include "raft-node.guardLayout" . }}
-{{- if .Settings.present }}
-{{- if ne (first .Settings.present.spec.template.spec.containers).name "raft-node" }}
-{{- include "raft-node.guardRestore" . }}
-{{- include "raft-node.guardMigration" . }}
-{{- end }}
-{{- include "raft-node.guardSelector" . }}
+{{- /* Neither the check nor the revert updates the StatefulSet. */}}
+{{- if and .Settings.present (not (or .Settings.preflight .Settings.revertToEtcd)) }}
+{{- include "raft-node.guardReplacement" . }}
 {{- include "raft-node.guardShrink" . }}
-{{- else if and .Release.IsUpgrade (not .Settings.claims) }}
+{{- else if and .Release.IsUpgrade (not (or .Settings.present .Settings.claims)) }}
 {{- include "raft-node.guardName" . }}
 {{- end }}
 {{- include "raft-node.guardRestore" . }}
@@ -53,14 +50,15 @@ cluster worse off, or would not do what the values ask for.
 {{- end }}
 {{- end }}
 
-{{/* A selector cannot change. Helm would change the Services, and then fail on the StatefulSet. */}}
-{{- define "raft-node.guardSelector" -}}
+{{/*
+etcd's pods must stop together (ADR 58), and a selector cannot change. Helm would change the
+Services, and then fail on the StatefulSet.
+*/}}
+{{- define "raft-node.guardReplacement" -}}
 {{- $selector := dict "matchLabels" (include "raft-node.selector" . | fromYaml) }}
-{{- if not (deepEqual .Settings.present.spec.selector $selector) }}
-{{- fail (print "the StatefulSet " (include "raft-node.name" .) " cannot be updated in place. Nothing was"
-  " changed. Save a backup, run these commands, and repeat the upgrade at once: the cluster is down in"
-  " between. " (include "raft-node.fateOfData" .) "\n" (include "raft-node.keepClaimsCommand" .) "\n  "
-  (include "raft-node.deleteCommand" .) "\n") }}
+{{- if or (include "raft-node.runsEtcd" .) (not (deepEqual .Settings.present.spec.selector $selector)) }}
+{{- fail (print "the StatefulSet " (include "raft-node.name" .) " cannot be updated in place. Nothing was changed."
+  " Check the new pods and stop the old pods first: see \"From Bitnami's chart\" in deploy/helm/README.md") }}
 {{- end }}
 {{- end }}
 

@@ -137,3 +137,8 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- if and (eq .type "Ready") (eq .status "True") }}yes{{ end }}
 {{- end }}
 {{- end }}
+
+{{/* Empty unless the StatefulSet that exists is etcd's. */}}
+{{- define "raft-node.runsEtcd" -}}
+{{- with .Settings.present }}{{ if ne (first .spec.template.spec.containers).name "raft-node" }}yes{{ end }}{{ end }}
+{{- end }}

@@ -27,6 +27,7 @@ result is complete without them.
 {{- include "raft-node.translate" . }}
 {{- else }}
 {{- include "raft-node.defaultResources" $s }}
+{{- include "raft-node.dropDefaultIds" . }}
 {{- end }}
 {{- include "raft-node.findClaims" . }}
 {{- include "raft-node.findSize" . }}
@@ -53,6 +54,25 @@ As there, `null` removes one.
 {{- end }}
 {{- end }}
 {{- $_ := set . "resources" $result }}
+{{- end }}
+
+{{/* Empty unless the platform assigns the pods' user and groups, as OpenShift does. */}}
+{{- define "raft-node.assignsIds" -}}
+{{- $adapts := dig "compatibility" "openshift" "adaptSecurityContext" "auto" .Settings.global }}
+{{- $isOpenShift := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- if or (eq $adapts "force") (and (eq $adapts "auto") $isOpenShift) }}yes{{ end }}
+{{- end }}
+
+{{/* OpenShift refuses the default ids. Pods that it has admitted with them keep them, as their files do. */}}
+{{- define "raft-node.dropDefaultIds" -}}
+{{- $s := .Settings }}
+{{- $context := $s.podSecurityContext | default dict }}
+{{- $hasServed := or (dig "status" "replicas" 0 $s.present) (not (dig "spec" "replicas" 1 $s.present)) }}
+{{- /* The upgrade that follows the check finds no StatefulSet. */}}
+{{- $admitted := and $hasServed (not $s.preflight) $s.present.spec.template.spec.securityContext | default dict }}
+{{- range include "raft-node.assignsIds" . | empty | ternary list (list "runAsUser" "runAsGroup" "fsGroup") }}
+{{- if and (eq (get $context . | int) 65532) (not (hasKey $admitted .)) }}{{ $_ := unset $context . }}{{ end }}
+{{- end }}
 {{- end }}
 
 {{/* Sets `claims`: the ordinals of the members' claims. Only a new StatefulSet or a restore cares. */}}

@@ -3,49 +3,43 @@
 import json
 import re
 import shlex
+import shutil
 from pathlib import Path
 
 import pages
-from namespace import CHART, MIN_READY_S, PATIENT, Namespace, run, until
+from namespace import CHART, MIN_READY_S, PATIENT, Json, Namespace, is_ready, run, until
 from steps import SCRATCH, assert_commands_work, parent_chart, under_load
 
 WRONG_IMAGE = "raft-node:misspelt"
+README = Path(CHART, "README.md").read_text()
 
 
-def printed_commands(message: str) -> list[str]:
-    return re.findall(r"^ +(kubectl .*)$", message, re.MULTILINE)
+def readme_blocks(heading: str) -> list[list[str]]:
+    """The commands in a section of the README."""
+    return pages.blocks(README.split(f"# {heading}\n")[1].split("\n#")[0])
 
 
-class Migration:
-    """A release with real etcd, which stands for one with Bitnami's chart, and its next chart."""
+[RENDER], CHECK, [STOP], [UPGRADE, AWAIT_PODS] = readme_blocks("From Bitnami's chart")
+REVERT, ROLL_BACK = readme_blocks("Revert to etcd")
 
-    def __init__(self, space: Namespace, replicas: int, **labels: str) -> None:
-        self.space, self.replicas = space, replicas
-        self.folder = SCRATCH / f"{space.namespace}-migration"
-        old = self.folder / "old"
-        (old / "templates").mkdir(parents=True)
-        (old / "Chart.yaml").write_text("{apiVersion: v2, name: etcd, version: 1.0.0}")
-        labels = {"name": "etcd", "instance": "store", **labels}
-        selector = json.dumps({f"app.kubernetes.io/{key}": value for key, value in labels.items()})
-        (old / "templates/etcd.yaml").write_text(space.bitnami_manifest(replicas, selector))
-        space.release(f"install store {old}")
-        space.begin(replicas)
-        self.chart = parent_chart(space, "inference")
-        self.values = {
-            "raftNodeImage": "raft-node:etcd",
-            "replicaCount": replicas,
-            "persistence": {"size": "8Gi"},
-            "minReadySeconds": MIN_READY_S,
-            "env": PATIENT,
-        }
+
+class Operator:
+    """Types the README's commands for the release `store`, with `chart` and `values`."""
+
+    def __init__(self, space: Namespace, chart: str, values: Json) -> None:
+        self.space, self.chart, self.values = space, chart, values
+        self.folder = SCRATCH / f"{space.namespace}-operator"
+        self.folder.mkdir()
         (self.folder / "kubeconfig").write_text(run("kubectl config view --raw"))
         self.type(f"kubectl config set-context --current --namespace={space.namespace}")
 
     def type(self, line: str, succeeds: bool = True) -> str:
         """Runs a line in a shell in the namespace. The line may have the README's placeholders."""
-        (self.folder / "values.yaml").write_text(json.dumps({"etcd": self.values}))
+        is_parent = Path(self.chart, "charts").exists()
+        values = {"etcd": self.values} if is_parent else self.values
+        (self.folder / "values.yaml").write_text(json.dumps(values))
+        command = line if is_parent else line.replace("--set etcd.", "--set ")
         words = {"RELEASE": "store", "CHART": self.chart, "VALUES": "values.yaml"}
-        command = line
         for word, value in {**words, "NAME": self.space.name, "REVISION": "1"}.items():
             command = re.sub(rf"\b{word}\b", value, command)
         shell = f"env --chdir={self.folder} KUBECONFIG=kubeconfig sh -c {shlex.quote(command)}"
@@ -53,38 +47,72 @@ class Migration:
         pages.record(line)
         return output
 
-    def readme(self, heading: str) -> list[str]:
-        """The commands in a section of the README."""
-        section = Path(CHART, "README.md").read_text().split(f"# {heading}\n")[1].split("\n#")[0]
-        return [command for block in pages.blocks(section) for command in block]
-
-    def upgrade(self, succeeds: bool = True) -> str:
-        return self.type("helm upgrade RELEASE CHART --values VALUES", succeeds)
-
-    def assert_refused(self, cause: str) -> None:
-        refusal = self.upgrade(succeeds=False)
-        assert cause in refusal and "delete statefulset" not in refusal, refusal
-        self.space.etcdctl("put after refusal")
-
-    def assert_check_fails(self, cause: str) -> None:
-        """etcd also keeps serving for a user who goes on regardless."""
+    def assert_stop_refuses(self) -> None:
         pods = self.space.uids()
-        check, stop = printed_commands(self.upgrade(succeeds=False))
-        report = self.type(check, succeeds=False)
-        assert cause in report, report
-        self.type(stop, succeeds=False)
-        self.space.etcdctl("put after check")
+        self.type(STOP, succeeds=False)
+        self.space.etcdctl("put after refusal")
         assert self.space.uids() == pods
 
-    def stop_etcd(self) -> None:
-        refusal = self.upgrade(succeeds=False)
-        for command in printed_commands(refusal):
-            self.type(command)
-        assert not self.space.pods(), refusal
+    def assert_refused(self, cause: str) -> str:
+        """The rendering fails, and leaves no file to run."""
+        refusal = self.type(RENDER, succeeds=False)
+        assert cause in refusal and not (self.folder / "check.yaml").read_text(), refusal
+        return refusal
+
+    def assert_check_fails(self, cause: str) -> None:
+        """The old pods also keep serving for a user who goes on regardless."""
+        clear, create, _wait, logs = CHECK
+        self.type(RENDER)
+        self.type(clear)
+        if cause not in self.type(f"{create} || true"):
+            signs = f"{logs}; kubectl get pod --selector=raft-node/check=NAME"
+            until(cause, lambda: cause in self.type(signs))
+        self.assert_stop_refuses()
+
+    def check(self) -> str:
+        self.type(RENDER)
+        return "\n".join(self.type(line) for line in CHECK)
+
+    def stop(self) -> None:
+        self.check()
+        self.type(STOP)
+        assert not self.space.pods()
+
+    def upgrade(self, succeeds: bool = True) -> str:
+        return self.type(UPGRADE, succeeds)
+
+    def start(self) -> None:
+        self.upgrade()
+        self.type(AWAIT_PODS)
+        assert all(map(is_ready, self.space.pods().values()))
+
+
+class Migration(Operator):
+    """A release with real etcd, which stands for one with Bitnami's chart, and its next chart."""
+
+    def __init__(self, space: Namespace, replicas: int, **labels: str) -> None:
+        self.replicas = replicas
+        old = SCRATCH / f"{space.namespace}-old"
+        (old / "templates").mkdir(parents=True)
+        (old / "Chart.yaml").write_text("{apiVersion: v2, name: etcd, version: 1.0.0}")
+        labels = {"name": "etcd", "instance": "store", **labels}
+        selector = json.dumps({f"app.kubernetes.io/{key}": value for key, value in labels.items()})
+        (old / "templates/etcd.yaml").write_text(space.bitnami_manifest(replicas, selector))
+        space.release(f"install store {old}")
+        space.begin(replicas)
+        values = {
+            "raftNodeImage": "raft-node:etcd",
+            "replicaCount": replicas,
+            "persistence": {"size": "8Gi"},
+            "resources": {"requests": {"cpu": "20m"}},
+            "minReadySeconds": MIN_READY_S,
+            "env": PATIENT,
+        }
+        super().__init__(space, parent_chart(space, "inference"), values)
 
     def finish(self) -> None:
-        self.stop_etcd()
-        self.upgrade()
+        self.stop()
+        self.start()
         self.assert_runs("raft-node")
 
     def assert_runs(self, program: str) -> None:
@@ -92,9 +120,31 @@ class Migration:
         assert self.space.pods()[0]["spec"]["containers"][0]["name"] == program
 
     def revert(self, verdict: str) -> None:
-        output = "\n".join(self.type(line) for line in self.readme("Revert to etcd"))
+        output = "\n".join(self.type(line) for line in REVERT + ROLL_BACK)
         assert output.count(f"Verdict: {verdict}") == self.replicas, output
         self.assert_runs("etcd")
+
+    def assert_revert_refused(self, cause: str) -> None:
+        pods = self.space.uids()
+        refusal = self.type(REVERT[0], succeeds=False)
+        assert cause in refusal and self.space.uids() == pods, refusal
+        self.space.etcdctl("put after refusal")
+
+    def remove_member(self, ordinal: int) -> None:
+        member = self.space.members()[f"store-etcd-{ordinal}"]
+        self.space.etcdctl(f"member remove {member}", repeated="not found")
+
+    def await_ready(self, *ordinals: int) -> None:
+        def ready() -> set[int]:
+            return {ordinal for ordinal, pod in self.space.pods().items() if is_ready(pod)}
+
+        until(f"only {ordinals} are ready", lambda: ready() == set(ordinals))
+
+    def add_hook(self, **spec: Json) -> None:
+        container = {"name": "etcd", "lifecycle": {"preStop": {"exec": {"command": ["true"]}}}}
+        patch = {"spec": {"template": {"spec": {"containers": [container]}}, **spec}}
+        self.space.kubectl(f"patch statefulset store-etcd --patch='{json.dumps(patch)}'")
+        self.space.has(self.replicas)
 
     def store_member_ids(self) -> None:
         for name, member in self.space.members().items():
@@ -108,39 +158,81 @@ class Migration:
 def migration_waits_for_a_broken_pod_and_a_missing_voter(space: Namespace) -> None:
     migration = Migration(space, 3)
     with under_load(space):
+        assert "cannot be updated in place" in migration.upgrade(succeeds=False)
+        migration.assert_stop_refuses()
         added = space.etcdctl("member add absent --peer-urls=http://absent.invalid:2380").split()[1]
-        migration.assert_check_fails(f"etcdctl member remove {added}")
+        migration.assert_check_fails(f"the voter {added}")
         space.etcdctl(f"member remove {added}", repeated="member not found")
+        migration.check()
 
-        space.kubectl("delete pvc data-store-etcd-2 --wait=false")
+        shutil.rmtree(space.volume(2) / "data")
         space.kubectl("delete pod store-etcd-2")
         space.logs(2, "has already been bootstrapped")
-        migration.assert_refused("store-etcd-2 is not ready")
-        space.etcdctl(f"member remove {space.members()['store-etcd-2']}", repeated="not found")
-        space.run_only(0, 1)
-        space.kubectl("delete pvc data-store-etcd-2")
-        space.settle(2)
+        # The check has passed, but with a voter that was still whole.
+        migration.assert_stop_refuses()
+        migration.assert_check_fails("has no ready pod")
+        migration.remove_member(2)
         migration.finish()
+
+
+def migration_repairs_removed_members(space: Namespace) -> None:
+    """Pod 0 keeps its removed member's data, and pod 1 loses them, as under Bitnami's image."""
+    migration = Migration(space, 3)
+    migration.add_hook()
+    migration.remove_member(0)
+    migration.await_ready(1, 2)
+    migration.remove_member(1)
+    migration.await_ready(2)
+    # This etcd has no script that keeps an empty pod from forming a cluster, so the image goes.
+    space.kubectl(f"set image pod/store-etcd-1 etcd={WRONG_IMAGE}")
+    until("a failed pull", lambda: "ImagePull" in space.kubectl("get pods"))
+    shutil.rmtree(space.volume(1) / "data")
+    with under_load(space):
+        assert migration.check().count("does not need this volume") == 2
+        migration.finish()
+
+
+def migration_without_a_ready_pod_takes_the_named_members(space: Namespace) -> None:
+    migration = Migration(space, 2)
+    migration.remove_member(0)
+    migration.await_ready(1)
+    space.stop_all()
+    clear, create, _wait, logs = CHECK
+    for claims, cause in [(None, "store-etcd-0 is not a member"), ([0], "would not start")]:
+        migration.values["preflightClaims"] = claims
+        for line in (RENDER, clear, create):
+            migration.type(line)
+        until(cause, lambda cause=cause: cause in migration.type(f"{logs} || true"))
+        migration.type(STOP, succeeds=False)
+    migration.values["preflightClaims"] = [2]
+    migration.assert_refused("does not have")
+    migration.values["preflightClaims"] = [1]
+    migration.finish()
 
 
 def migration_waits_for_the_image_and_the_quota(space: Namespace) -> None:
     migration = Migration(space, 3)
     with under_load(space):
+        migration.check()
         migration.values["raftNodeImage"] = WRONG_IMAGE
-        migration.assert_check_fails("ErrImagePull")
+        # The check has passed, but with another image.
+        migration.assert_stop_refuses()
+        migration.assert_check_fails("ImagePull")
         migration.values["raftNodeImage"] = "raft-node:etcd"
-        space.kubectl("delete pod --selector=raft-node/check")
+        migration.type(CHECK[0])
 
-        # Room for etcd's pods, and for one more of their size.
-        space.kubectl("create quota team --hard=limits.memory=1536Mi,services=3,secrets=2")
+        # Room for etcd's pods, and for three more of their size.
+        space.kubectl("create quota team --hard=limits.memory=2304Mi,services=3,secrets=2")
         until("the quota counts", lambda: space.get("quota team")["status"].get("used"))
-        migration.assert_refused("demands limits.memory")
-        migration.values["resourcesPreset"] = "small"
-        migration.assert_refused("limits.memory by 768Mi")
-        migration.values["resourcesPreset"] = "micro"
-        migration.assert_refused("services by 1")
-        migration.assert_refused("secrets by 1")
-        space.kubectl("patch quota team --patch='spec: {hard: {services: 4, secrets: 3}}'")
+        assert "secrets by 1" in migration.assert_refused("services by 1")
+        space.kubectl("patch quota team --patch='spec: {hard: {services: 4, secrets: 1k}}'")
+        migration.assert_check_fails("must specify limits.memory")
+        migration.values["resources"]["limits"] = {"memory": "1Gi"}
+        migration.assert_check_fails("exceeded quota")
+        migration.values["resources"]["limits"] = {"memory": "384Mi"}
+        migration.type(CHECK[0])
+        used = "quota team --for=jsonpath='{.status.used.limits\\.memory}'=1152Mi"
+        space.kubectl(f"wait {used} --timeout=5m")
         migration.finish()
 
 
@@ -164,15 +256,17 @@ def migration_checks_settings_policies_and_size(space: Namespace) -> None:
         ({"serviceAccount": {"name": "own"}}, "serviceAccount.create=true"),
         ({"auth": {"existingSecret": "own"}}, "would delete the Secret own"),
         ({"tls": {"peer": {"issuerRef": {"name": "ca"}}}}, "does not exist"),
-        ({"nameOverride": "other"}, "would begin an empty cluster"),
+        ({"nameOverride": "other"}, "keep nameOverride"),
         ({"clusterDomain": "other.local"}, "Keep clusterDomain"),
         ({"backup": {"enabled": True}}, "backup.volume"),
-        ({"serviceMonitor": {"enabled": True}}, "operator is not installed"),
+        ({"serviceMonitor": {"enabled": True}}, "ServiceMonitor"),
     ]:
         migration.values = fitting | values
         migration.assert_refused(cause)
+    migration.values = fitting | {"nameOverride": "other"}
+    assert "would begin an empty cluster" in migration.upgrade(succeeds=False)
     for values, cause in [
-        ({"resourcesPreset": "nano"}, "the quota is"),
+        ({"resources": {}, "resourcesPreset": "nano"}, "would not start"),
         ({"env": {"RAFT_MAX_TXN_OPS": "it's `many`"}}, "it's `many`"),
         ({"podSecurityContext": {"runAsUser": 7, "fsGroup": 7}}, "runAsUser to 1001"),
         ({"volumePermissions": {"enabled": True}}, "PodSecurity"),
@@ -184,15 +278,14 @@ def migration_checks_settings_policies_and_size(space: Namespace) -> None:
     space.kubectl("delete networkpolicy store-etcd")
     space.kubectl(f"label namespace {space.namespace} pod-security.kubernetes.io/enforce-")
     migration.values = fitting | {"initContainers": [{"name": "first", "image": WRONG_IMAGE}]}
-    migration.assert_check_fails("ErrImagePull")
+    migration.assert_check_fails("ImagePull")
     space.kubectl("annotate statefulset store-etcd helm.sh/resource-policy=keep")
     migration.type("helm upgrade RELEASE CHART --set etcd.nameOverride=other --dry-run=server")
     sidecar = {"name": "more", "image": "docker.io/local/pause:1"}
     sidecar["volumeMounts"] = [{"name": "empty-dir", "mountPath": "/tmp"}]
-    # The plain image has no `true`.
     plain = {"name": "first", "image": "raft-node:latest", "imagePullPolicy": "Never", "args": ["-V"]}
     migration.values = fitting | {
-        "resourcesPreset": "micro",
+        "resources": {"requests": {"cpu": "20m"}, "limits": {"memory": "384Mi"}},
         "volumePermissions": {"enabled": True},
         "sidecars": [sidecar],
         "initContainers": [plain],
@@ -200,17 +293,25 @@ def migration_checks_settings_policies_and_size(space: Namespace) -> None:
         "auth": {"rootPassword": "new"},
         "backup": {"enabled": True, "volume": {"emptyDir": {}}},
     }
-    migration.finish()
+    # The plain image has no `true`, so the operator edits the file.
+    migration.type(RENDER)
+    manifest = migration.folder / "check.yaml"
+    manifest.write_text(manifest.read_text().replace('- "true"', "- /raft-node\n    - -V", 1))
+    for line in (*CHECK, STOP):
+        migration.type(line)
+    migration.start()
+    migration.assert_runs("raft-node")
 
 
 def revert_works_from_each_step(space: Namespace) -> None:
     migration = Migration(space, 3)
     migration.store_member_ids()
     with under_load(space):
-        migration.stop_etcd()
+        migration.assert_revert_refused("nothing to revert")
+        migration.stop()
         migration.revert("nothing to revert")
 
-        migration.stop_etcd()
+        migration.stop()
         # One pod waits for the others.
         migration.values["replicaCount"] = 1
         migration.upgrade()
@@ -218,7 +319,7 @@ def revert_works_from_each_step(space: Namespace) -> None:
         migration.values["replicaCount"] = 3
         migration.revert("nothing to revert")
 
-        migration.stop_etcd()
+        migration.stop()
         migration.values["raftNodeImage"] = WRONG_IMAGE
         migration.upgrade()
         until("three failed pulls", lambda: space.kubectl("get pods").count("ImagePull") == 3)
@@ -226,6 +327,18 @@ def revert_works_from_each_step(space: Namespace) -> None:
         migration.upgrade()
         migration.assert_runs("raft-node")
         space.etcdctl("put after migration")
+        running = migration.values
+        for values, cause in [
+            ({"raftNodeImage": WRONG_IMAGE}, "Put the members' image"),
+            ({"replicaCount": 2}, "has 3 members"),
+            ({"containerSecurityContext": {"allowPrivilegeEscalation": True}}, "PodSecurity"),
+        ]:
+            migration.values = running | values
+            migration.assert_revert_refused(cause)
+        migration.values = running
+        find_image, pull_image = re.findall(r"`((?:helm get|kubectl debug) [^`]*)`", README)
+        [image] = re.findall(r"image: (\S+)", migration.type(find_image))
+        assert "etcd Version" in migration.type(pull_image.replace("IMAGE", image))
         space.release("rollback store 1", succeeds=False)
         migration.revert("reverted")
         migration.restart_pod()
@@ -263,24 +376,22 @@ def migration_keeps_tls_and_logins(space: Namespace) -> None:
 
 def migration_first_removes_what_loses_members(space: Namespace) -> None:
     migration = Migration(space, 2)
-    hook = {"preStop": {"exec": {"command": ["true"]}}}
-    container = {"name": "etcd", "lifecycle": hook, "readinessProbe": None}
-    retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
-    patch = {"spec": {"template": {"spec": {"containers": [container]}}, **retention}}
-    space.kubectl(f"patch statefulset store-etcd --patch='{json.dumps(patch)}'")
-    space.has(2)
+    migration.check()
+    migration.add_hook(persistentVolumeClaimRetentionPolicy={"whenDeleted": "Delete"})
     fitting = migration.values
     with under_load(space):
+        migration.assert_stop_refuses()
         migration.values = fitting | {"replicaCount": 1}
-        migration.assert_refused("replicaCount=2")
+        migration.assert_refused("Keep that number")
         migration.values = fitting | {"podAntiAffinityPreset": "hard"}
         migration.assert_refused("share a node")
         migration.values = fitting
-        keep_claims, _, _, check, stop = printed_commands(migration.upgrade(succeeds=False))
-        migration.type(check)
-        assert "would lose members or claims" in migration.type(stop, succeeds=False)
+        refusal = migration.assert_refused("claims would be deleted")
+        keep_claims, remove_hook = re.findall(r"Run: (kubectl .*)", refusal)
         migration.type(keep_claims)
-        assert "would lose members or claims" in migration.type(stop, succeeds=False)
+        migration.assert_refused("removes the member")
+        migration.type(remove_hook)
+        space.has(2)
         migration.finish()
 
 
@@ -288,6 +399,9 @@ def migration_needs_no_running_etcd(space: Namespace) -> None:
     migration = Migration(space, 1)
     space.kubectl(f"set image statefulset/store-etcd etcd={WRONG_IMAGE}")
     until("a failed pull", lambda: "ImagePull" in space.kubectl("get pods"))
+    assert "Members of" in migration.check()
+    migration.values["preflightClaims"] = []
+    assert "Members of" not in migration.check()
     migration.finish()
     pods = space.uids()
     space.release("rollback store 1", succeeds=False)
@@ -300,20 +414,53 @@ def migration_needs_no_running_etcd(space: Namespace) -> None:
 def migration_works_by_rendering_alone(space: Namespace) -> None:
     migration = Migration(space, 1, component="etcd")
     space.kubectl("delete secret --selector=owner=helm")
+    space.kubectl("annotate statefulset,service --all meta.helm.sh/release-name-")
     apply = "helm template RELEASE CHART --values VALUES --skip-tests | kubectl apply -f -"
-    [check] = migration.readme("From Bitnami's chart")
     with under_load(space):
         assert "Forbidden" in migration.type(f"{apply} --dry-run=server", succeeds=False)
         migration.values["auth"] = {"rbac": {"create": True}}
-        assert "generated password" in migration.type(check, succeeds=False)
+        migration.assert_refused("generated password")
         space.kubectl("create secret generic store-etcd --from-literal=etcd-root-password=old")
         migration.values["auth"]["rbac"]["rootPassword"] = "new"
-        assert "replace the password" in migration.type(check, succeeds=False)
+        migration.assert_refused("replace the password")
         migration.values["auth"]["rbac"]["rootPassword"] = "old"
-        for command in printed_commands(migration.type(check, succeeds=False)):
-            migration.type(command)
+        migration.stop()
         migration.type(apply)
         migration.assert_runs("raft-node")
+
+
+def peer_tls_is_turned_on_only_after_the_check(space: Namespace) -> None:
+    folder = SCRATCH / f"{space.namespace}-tls"
+    names = f"DNS:*.store-raft-node-members.{space.namespace}.svc,DNS:*.raft-node.internal"
+    issue = f"authority ca ca; authority other other; issue ca tls peer subjectAltName={names}"
+    run(f"bash -efc '. deploy/tls/authority.sh; enter {folder}; {issue}'")
+    pair = f"--from-file=tls.crt={folder}/tls/cert.pem --from-file=tls.key={folder}/tls/key.pem"
+    for name in ("ca", "other"):
+        space.kubectl(f"create secret generic {name} {pair} --from-file=ca.crt={folder}/{name}.pem")
+    values = {"replicas": 2, "minReadySeconds": MIN_READY_S, "env": PATIENT}
+    values["resources"] = {"requests": {"cpu": "20m"}}
+    operator = Operator(space, str(Path(CHART).resolve()), values)
+    operator.type("helm install RELEASE CHART --values VALUES")
+    space.begin(2)
+    with under_load(space):
+        values["tls"] = {"peer": {"existingSecret": "absent"}}
+        operator.assert_refused("does not exist")
+        values["tls"] = {"peer": {"existingSecret": "other"}}
+        operator.assert_check_fails("would refuse each other")
+        values["tls"] = {"peer": {"existingSecret": "ca"}}
+        operator.stop()
+        operator.start()
+        space.has(2)
+
+
+def pods_without_claims_stop_only_on_request(space: Namespace) -> None:
+    values = {"replicas": 1, "persistence": {"enabled": False}}
+    operator = Operator(space, str(Path(CHART).resolve()), values)
+    operator.type("helm install RELEASE CHART --values VALUES")
+    space.settle(1)
+    operator.assert_refused("data would be lost")
+    values["preflightClaims"] = []
+    operator.stop()
 
 
 def only_a_rendered_password_is_immutable(space: Namespace) -> None:
@@ -344,7 +491,11 @@ TESTS = [
     migration_waits_for_the_image_and_the_quota,
     migration_keeps_tls_and_logins,
     migration_waits_for_a_broken_pod_and_a_missing_voter,
+    migration_repairs_removed_members,
     migration_checks_settings_policies_and_size,
+    migration_without_a_ready_pod_takes_the_named_members,
+    peer_tls_is_turned_on_only_after_the_check,
+    pods_without_claims_stop_only_on_request,
     migration_first_removes_what_loses_members,
     migration_needs_no_running_etcd,
     migration_works_by_rendering_alone,

@@ -76,8 +76,9 @@ def certificates(space: Namespace) -> Path:
 def run_examples(space: Namespace, commands: list[str]) -> None:
     """Runs commands of the chart's README in the test's namespace."""
     for command in commands:
-        program, arguments = command.partition("#")[0].split(" ", 1)
-        run(f"{program} --namespace={space.namespace} {arguments}")
+        for part in command.partition("#")[0].split("&&"):
+            program, arguments = part.strip().split(" ", 1)
+            run(f"{program} --namespace={space.namespace} {arguments}")
         pages.record(command)
 
 
