@@ -212,6 +212,30 @@ def only_an_upgrade_refuses_the_revert_and_another_namespace():
         dependency(values)
 
 
+def preflight_needs_the_cluster():
+    done = helm(PARENTS["inference"], "etcd: {preflight: true}")
+    assert done.returncode and "--dry-run=server" in done.stderr, done.stderr
+    dependency("preflight: false, preflightClaims: []")
+
+
+def openshift_assigns_only_the_default_ids():
+    on_openshift = ("template", "--api-versions=security.openshift.io/v1")
+    adapt = "global: {{compatibility: {{openshift: {{adaptSecurityContext: {}}}}}}}".format
+    all_ids = {"runAsUser", "runAsGroup", "fsGroup"}
+    for verb, values, expected in [
+        (("template",), "{}", all_ids),
+        (("template",), adapt("force"), set()),
+        (on_openshift, "{}", set()),
+        (on_openshift, adapt("disabled"), all_ids),
+        (on_openshift, "podSecurityContext: {runAsUser: 1000650000}", {"runAsUser"}),
+        (on_openshift, "podSecurityContext: null", set()),
+    ]:
+        objects = filter(None, yaml.safe_load_all(helm(CHART, values, verb).stdout))
+        specs = [one["spec"] for one in objects if one["kind"] in ("Pod", "StatefulSet")]
+        contexts = [spec.get("template", {"spec": spec})["spec"]["securityContext"] for spec in specs]
+        assert [all_ids & set(one or {}) for one in contexts] == [expected] * 2, (verb, values)
+
+
 def notes_list_ignored_values():
     values = "etcd: {extraEnvVars: [{name: ETCD_SNAPSHOT_COUNT, value: '5'}]}"
     verb = ("install", "--dry-run=client", "--render-subchart-notes")
@@ -288,6 +312,8 @@ for test in (
     unsafe_values_fail_with_a_remedy,
     named_templates_give_the_mounted_secret,
     only_an_upgrade_refuses_the_revert_and_another_namespace,
+    preflight_needs_the_cluster,
+    openshift_assigns_only_the_default_ids,
     notes_list_ignored_values,
     own_values_keep_their_meaning,
     globals_count,

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import images
 import migration
+import openshift
 import pages
 from namespace import (
     CHART,
@@ -612,6 +613,7 @@ TESTS = [
     manifests_grow_only_with_the_documented_patch,
     single_bitnami_volume_is_migrated,
     member_that_bitnami_removed_returns,
+    *openshift.TESTS,
     kubeadms_etcd_is_migrated,
 ]
 
@@ -642,7 +644,7 @@ def main() -> None:
     tests = [test for test in TESTS if not names or test.__name__ in names]
     assert len(tests) >= len(names), f"not all are tests: {names}"
     # kubeadm's migration pauses the API for all tests.
-    last = [test for test in tests if test == kubeadms_etcd_is_migrated]
+    last = [test for test in tests if test in (*openshift.TESTS, kubeadms_etcd_is_migrated)]
     command = ["kubectl", "proxy", f"--port={PROXY_PORT}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as proxy, ThreadPoolExecutor(2) as pool:
         try:
