@@ -58,7 +58,8 @@ Services, and then fail on the StatefulSet.
 {{- $selector := dict "matchLabels" (include "raft-node.selector" . | fromYaml) }}
 {{- if or (include "raft-node.runsEtcd" .) (not (deepEqual .Settings.present.spec.selector $selector)) }}
 {{- fail (print "the StatefulSet " (include "raft-node.name" .) " cannot be updated in place. Nothing was changed."
-  " Check the new pods and stop the old pods first: see \"From Bitnami's chart\" in deploy/helm/README.md") }}
+  " Check the new pods and stop the old pods first: see \"From Bitnami's chart\" in deploy/helm/README.md."
+  " The value that renders the check is " (eq .Chart.Name "raft-node" | ternary "" (print .Chart.Name ".")) "preflight") }}
 {{- end }}
 {{- end }}
 

@@ -18,6 +18,8 @@
 {{- $pod := include "raft-node.taskPod" (list $ $member "check") | fromYaml }}
 {{- $container := first $pod.spec.containers }}
 {{- $_ := set $container "command" (list "raft-node" "etcd" "--check") }}
+{{- $purpose := "Runs the dry run, and writes to no claim. The probes and the hook only show that a member's pod is admitted." }}
+{{- $_ := merge $pod.metadata (dict "annotations" (dict "kubernetes.io/description" $purpose)) }}
 
 {{- $values := dict "POD" $member "RAFT_POD_INITIAL_REPLICAS" "1" "RAFT_JOIN" (join "," $addresses) }}
 {{- $isOmitted := dict "RAFT_ROOT_PASSWORD_FILE" $isPasswordNew "RAFT_ETCD_DATA_DIR" (not $readsClaim) }}
