@@ -36,6 +36,7 @@ scripts: | deny
 # The sweeps come last, to use the time in which the serial tests wait.
 sweeps: build | clippy
 
+# A container's start or stop makes the browser of the console's tests abort its requests.
 cluster: build tools | etcdctl
 upgrade: | cluster
 differential: | upgrade

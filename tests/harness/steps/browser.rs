@@ -74,13 +74,37 @@ impl Browser {
         .await
     }
 
+    /// Returns the browser's log since the previous call.
+    async fn take_log(&self) -> String {
+        self.post("/se/log", &json!({"type": "browser"})).await.to_string()
+    }
+
+    /// Navigates, and reloads the page if a network change has aborted one of its requests.
+    /// Chromium aborts even loopback requests when the machine gets or loses an address, which
+    /// happens whenever a container starts or stops.
+    async fn navigate(&self, command: &str, body: &Value) {
+        const ABORTED: &str = "net::ERR_NETWORK_CHANGED";
+        const RELOADS_MAX: usize = 20;
+        self.take_log().await;
+        let mut outcome = self.try_post(command, body).await;
+        for _ in 0..RELOADS_MAX {
+            match outcome {
+                Err(error) => assert!(error.contains(ABORTED), "{command}: {error}"),
+                Ok(_) if self.take_log().await.contains(ABORTED) => {}
+                Ok(_) => return,
+            }
+            outcome = self.try_post("/refresh", &json!({})).await;
+        }
+        panic!("the machine's network has changed during {RELOADS_MAX} loads of the page");
+    }
+
     pub async fn reload(&self) {
-        self.post("/refresh", &json!({})).await;
+        self.navigate("/refresh", &json!({})).await;
     }
 
     /// Opens `place`, such as `keys?prefix=a`, in the console of the member at `addr`.
     pub async fn open(&self, addr: &str, place: &str) {
-        self.post("/url", &json!({"url": format!("http://{addr}/#/{place}")})).await;
+        self.navigate("/url", &json!({"url": format!("http://{addr}/#/{place}")})).await;
     }
 
     pub async fn run(&self, script: &str) -> Value {
