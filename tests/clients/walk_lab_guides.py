@@ -62,7 +62,8 @@ def interactive_lab(scratch: str) -> None:
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(command.split(), cwd=scratch, **streams, text=True) as lab:
         try:
-            assert any("The lab is ready at http://127.0.0.1:2378/" in line for line in lab.stdout)
+            ready = next((line for line in lab.stdout if "The lab is ready at" in line), "")
+            assert "http://127.0.0.1:2378/" in ready, f"are the default ports free? {ready}"
             type_in("raft-drill put greeting hello", ROOT, 0)
         finally:
             lab.send_signal(signal.SIGINT)
