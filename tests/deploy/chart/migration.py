@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 import pages
-from namespace import CHART, MIN_READY_S, PATIENT, Json, Namespace, is_ready, run, until
+from namespace import CHART, MIN_READY_S, PATIENT, TIMEOUT_S, Json, Namespace, is_ready, run, until
 from steps import SCRATCH, assert_commands_work, parent_chart, under_load
 
 WRONG_IMAGE = "raft-node:misspelt"
@@ -42,8 +42,9 @@ class Operator:
         words = {"RELEASE": "store", "CHART": self.chart, "VALUES": "values.yaml"}
         for word, value in {**words, "NAME": self.space.name, "REVISION": "1"}.items():
             command = re.sub(rf"\b{word}\b", value, command)
-        shell = f"env --chdir={self.folder} KUBECONFIG=kubeconfig sh -c {shlex.quote(command)}"
-        output = run(shell, succeeds=succeeds)
+        # `kubectl rollout status` has no timeout of its own.
+        shell = f"env --chdir={self.folder} KUBECONFIG=kubeconfig timeout {TIMEOUT_S} sh -c"
+        output = run(f"{shell} {shlex.quote(command)}", succeeds=succeeds)
         pages.record(line)
         return output
 
@@ -172,7 +173,16 @@ def migration_waits_for_a_broken_pod_and_a_missing_voter(space: Namespace) -> No
         migration.assert_stop_refuses()
         migration.assert_check_fails("has no ready pod")
         migration.remove_member(2)
-        migration.finish()
+        assert "delete this claim" in migration.check()
+        migration.type(STOP)
+        migration.upgrade()
+        # etcd's failed start has left a database without a log, which no member may take for empty.
+        space.logs(2, "but no log")
+        migration.await_ready(0, 1)
+        space.kubectl("delete pvc data-store-etcd-2 --wait=false")
+        space.kubectl("delete pod store-etcd-2")
+        migration.type(AWAIT_PODS)
+        migration.assert_runs("raft-node")
 
 
 def migration_repairs_removed_members(space: Namespace) -> None:
