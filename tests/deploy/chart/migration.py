@@ -7,7 +7,17 @@ import shutil
 from pathlib import Path
 
 import pages
-from namespace import CHART, MIN_READY_S, PATIENT, TIMEOUT_S, Json, Namespace, is_ready, run, until
+from namespace import (
+    CHART,
+    MIN_READY_S,
+    PATIENT,
+    TIMEOUT_S,
+    Json,
+    Namespace,
+    is_ready,
+    run,
+    until,
+)
 from steps import SCRATCH, assert_commands_work, parent_chart, under_load
 
 WRONG_IMAGE = "raft-node:misspelt"
