@@ -75,5 +75,4 @@ small-sweeps: | mutants
 clients: rust-clients | engines
 chart: | clients
 histories: | chart
-older-releases: | histories
-benchmarks: | older-releases
+benchmarks: | histories

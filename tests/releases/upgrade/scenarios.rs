@@ -1,5 +1,5 @@
 //! Test scenarios for upgrades and downgrades, in which a cluster mixes this release with an
-//! earlier release. The suite `older_releases` uses them too.
+//! earlier release.
 
 use std::fs;
 use std::path::PathBuf;
