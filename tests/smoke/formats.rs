@@ -1,101 +1,351 @@
-//! Tests that data directories in earlier formats (`tests/fixtures`) can still be opened.
+//! Tests that data directories in earlier formats (`tests/fixtures`) open with all their data, and
+//! that a force, a restore, an import and the role of a replica keep their meaning.
+//!
+//! The ids, revisions and codes here are those that the releases reported when they wrote the data.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use harness::steps::host::Host;
 use harness::steps::inspections::inspected;
+use harness::steps::kv::{range, refused};
 use harness::steps::leases::keep_alive;
-use harness::steps::users::done;
-use harness::{Cluster, Options};
+use harness::{Client, Cluster, Options, TIMEOUT};
 use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::auth_client::AuthClient;
+use rustix::process::Signal;
 use serde_json::json;
+use tonic::{Code, Status};
+
+/// The revision of `put last x`, with which the common history ends.
+const LAST_REVISION: i64 = 48;
+/// The revision at which the common history is compacted.
+const COMPACTED: i64 = 3;
+/// The id of a cluster with the default peers and token.
+const DEFAULT_CLUSTER_ID: u64 = 0x7d38_a937_df40_ddea;
+const EXIT_DISK: i32 = 74;
+
+/// A fixture, with the state in which its release left it.
+#[derive(Clone, Copy)]
+struct Fixture {
+    name: &'static str,
+    cluster_id: u64,
+    /// Above [`LAST_REVISION`], this is the revision of `put after x`.
+    revision: i64,
+    /// The oldest revision that can be read. A backup has no old versions, and a jump of the
+    /// revision compacts all earlier ones.
+    oldest: i64,
+}
+
+fn path_of(fixture: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(fixture)
+}
 
 /// Copies a fixture to `directory`, and pads each log segment with zeros to its original length.
-fn unpack(format: &str, directory: &Path) {
+fn unpack(fixture: &str, directory: &Path) {
     const LENGTH_AT: usize = 0x51;
     fs::create_dir_all(directory).expect("create");
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(format);
-    for entry in fs::read_dir(fixture).expect("a fixture") {
+    for entry in fs::read_dir(path_of(fixture)).expect("a fixture") {
         let entry = entry.expect("an entry");
+        let name = entry.file_name().into_string().expect("a name in UTF-8");
+        let copy = directory.join(&name);
+        if entry.path().is_dir() {
+            unpack(&format!("{fixture}/{name}"), &copy);
+            continue;
+        }
         let mut bytes = fs::read(entry.path()).expect("a file");
-        if entry.file_name().to_string_lossy().starts_with("wal-") {
+        if name.starts_with("wal-") {
             let length = bytes[LENGTH_AT..].first_chunk().expect("a segment header");
             bytes.resize(u64::from_le_bytes(*length) as usize, 0);
         }
-        fs::write(directory.join(entry.file_name()), bytes).expect("write");
+        fs::write(copy, bytes).expect("write");
     }
 }
 
-/// Starts a member on a fixture, and checks the content that all fixtures share.
-async fn opened(format: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(Options::single()).await;
-    let directory = cluster.member(1).data_dir.clone();
-    unpack(format, &directory);
-    let (code, found) = inspected(&directory.display().to_string());
-    assert_eq!((code, &found["log"]["removed_ids"]), (Some(0), &json!([2, 3])), "{found:#}");
-    assert_eq!(found["snapshots"][0]["members"][1]["id"], 2, "{found:#}");
-    let mut expected = vec![("history".to_owned(), "three".to_owned(), 47)];
+/// A key, its value, and the revision of its last change.
+type Version = (String, String, i64);
+
+fn version(key: &str, value: &str, revision: i64) -> Version {
+    (key.to_owned(), value.to_owned(), revision)
+}
+
+/// The keys as of `revision`, without the key `written`, which the tests add.
+async fn keys_at(client: &Client, revision: i64) -> Result<Vec<Version>, Status> {
+    let kvs = client.range(pb::RangeRequest { revision, ..range("a", "u") }).await?.kvs;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(kvs.iter().map(|kv| (text(&kv.key), text(&kv.value), kv.mod_revision)).collect())
+}
+
+/// Checks the ids and the keys of a fixture that has had `writes` writes since, and adds a write.
+async fn assert_continues(client: &Client, fixture: Fixture, writes: i64) {
+    let Fixture { name, cluster_id, revision, oldest } = fixture;
+    let header = client.get("last").await.expect(name).header.expect("a header");
+    assert_eq!((header.cluster_id, header.revision), (cluster_id, revision + writes), "{name}");
+
+    let mut expected = Vec::new();
+    expected.extend((revision > LAST_REVISION).then(|| version("after", "x", revision)));
+    expected.push(version("history", "three", 47));
     expected.extend((10..50).map(|n| (format!("key{n}"), n.to_string().repeat(100), n - 4)));
-    let others = [("last", "x", 48), ("leased", "x", 5), ("txn", "yes", 47)];
-    expected.extend(others.map(|(key, value, at)| (key.to_owned(), value.to_owned(), at)));
-    // Start twice. The second start reads a log with entries from both the old and the current
-    // release.
-    for next in [49, 50] {
+    expected.extend([version("last", "x", 48), version("leased", "x", 5)]);
+    expected.push(version("txn", "yes", 47));
+    assert_eq!(keys_at(client, 0).await.expect(name), expected, "{name}");
+
+    if oldest == COMPACTED {
+        expected = vec![version("history", "two", 3)];
+    }
+    expected.retain(|(_, _, changed_at)| *changed_at <= oldest);
+    assert_eq!(keys_at(client, oldest).await.expect(name), expected, "{name}");
+    let why = "etcdserver: mvcc: required revision has been compacted";
+    refused(keys_at(client, oldest - 1).await, Code::OutOfRange, why);
+
+    assert_eq!(client.put("written", "now").await.expect(name), revision + writes + 1, "{name}");
+}
+
+async fn assert_lease_and_user(client: &Client, name: &str) {
+    let lease = client.get("leased").await.expect(name).kvs[0].lease;
+    assert_eq!(keep_alive(client, lease).await, Some(100_000), "{name}");
+    let mut auth = AuthClient::new(client.channel());
+    let user = client.timely(auth.user_get(pb::AuthUserGetRequest { name: "ann".into() })).await;
+    assert_eq!(user.expect(name).roles, ["app"], "{name}");
+    let role = client.timely(auth.role_get(pb::AuthRoleGetRequest { role: "app".into() })).await;
+    let permissions = role.expect(name).perm;
+    let ranges: Vec<_> = permissions.iter().map(|to| (&to.key[..], &to.range_end[..])).collect();
+    assert_eq!(ranges, [(&b"key"[..], &b"kez"[..])], "{name}");
+}
+
+/// Starts member 1 on a fixture twice, and leaves it running. The second start reads files that
+/// both the old and the current release have written.
+async fn start_twice(cluster: &mut Cluster, fixture: Fixture) {
+    for writes in 0..2 {
+        if cluster.member(1).runs() {
+            cluster.kill(1);
+        }
         cluster.restart(1);
         cluster.settled().await;
-        let read = async |revision| {
-            let (key, range_end) = ("a".into(), "u".into());
-            let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            let kvs = cluster.client(1).range(request).await.ok()?.kvs;
-            Some(kvs.iter().map(|kv| (text(&kv.key), text(&kv.value), kv.mod_revision)).collect())
-        };
-        assert_eq!(read(0).await.as_ref(), Some(&expected));
-        assert_eq!(read(3).await, Some(vec![("history".to_owned(), "two".to_owned(), 3)]));
-        assert_eq!(read(2).await, None, "it is compacted");
-        assert_eq!(cluster.client(1).put("written", "now").await.expect("a write"), next);
-        cluster.kill(1);
+        assert_continues(cluster.client(1), fixture, writes).await;
     }
+}
+
+async fn voters(client: &Client) -> Vec<u64> {
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = client.timely(client.members().member_list(request)).await.expect("the members");
+    list.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
+}
+
+/// Makes member `id` dial the others at the ports of this test, and not at those in its log.
+fn override_peers(cluster: &mut Cluster, id: u64) {
+    let others = cluster.others(id).into_iter();
+    let peers: Vec<_> = others.map(|id| format!("{id}={}", cluster.member(id).peer_addr)).collect();
+    cluster.member(id).set("RAFT_PEER_OVERRIDES", &peers.join(","));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directory_of_each_release_opens_with_all_data() {
+    const BEFORE_LEASES: &str = "392f18e";
+    let releases =
+        ["c4bd72d", "fb6fc0d", "9b9d9b0", "77bbb127", "a9044437", "36a3b026", "af4bc42e"];
+    for name in [BEFORE_LEASES].into_iter().chain(releases) {
+        let mut cluster = Cluster::prepare(Options::single()).await;
+        let directory = cluster.member(1).data_dir.clone();
+        unpack(name, &directory);
+        let (code, found) = inspected(&directory.display().to_string());
+        let removed = &found["log"]["removed_ids"];
+        assert_eq!((code, removed), (Some(0), &json!([2, 3])), "{name}: {found:#}");
+        assert_eq!(found["snapshots"][0]["members"][1]["id"], 2, "{name}: {found:#}");
+        let fixture = Fixture {
+            name,
+            cluster_id: DEFAULT_CLUSTER_ID,
+            revision: LAST_REVISION,
+            oldest: COMPACTED,
+        };
+        start_twice(&mut cluster, fixture).await;
+        if name != BEFORE_LEASES {
+            assert_lease_and_user(cluster.client(1), name).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_member_is_not_forced_again_and_keeps_its_old_cluster_out() {
+    struct Forced {
+        fixture: Fixture,
+        code: &'static str,
+        /// Member 2 of the old cluster, which has met the forced member.
+        left_behind: &'static str,
+    }
+    let cases = [
+        Forced {
+            fixture: Fixture {
+                name: "9b9d9b0-forced",
+                cluster_id: 0x8ec3_b7c4_b37c_7083,
+                revision: 49,
+                oldest: COMPACTED,
+            },
+            code: "1@9cfd5727218b6704-7f377578",
+            left_behind: "9b9d9b0-left-behind",
+        },
+        Forced {
+            fixture: Fixture {
+                name: "af4bc42e-forced",
+                cluster_id: 0xcf5e_209d_db31_f9e4,
+                revision: 3_195_691_725_301,
+                oldest: 3_195_691_725_300,
+            },
+            code: "1@9cfd5727218b6704-a860ffe0",
+            left_behind: "af4bc42e-left-behind",
+        },
+    ];
+    for Forced { fixture, code, left_behind } in cases {
+        let options = Options::default().env("RAFT_FORCE_NEW_CLUSTER", code);
+        let mut cluster = Cluster::prepare(options).await;
+        for (id, name) in [(1, fixture.name), (2, left_behind)] {
+            unpack(name, &cluster.member(id).data_dir);
+            override_peers(&mut cluster, id);
+        }
+
+        // Member 1 is down, so only the fence can stop member 2.
+        let member = cluster.member(2);
+        member.start();
+        assert_eq!(member.exit(TIMEOUT).await.code(), Some(EXIT_DISK), "{left_behind}");
+        member.logged("continues alone as a new cluster").await;
+
+        start_twice(&mut cluster, fixture).await;
+        cluster.member(1).logged("RAFT_FORCE_NEW_CLUSTER has no effect").await;
+        assert_lease_and_user(cluster.client(1), fixture.name).await;
+        assert_eq!(voters(cluster.client(1)).await, [1], "{}", fixture.name);
+
+        // Without its fence, member 2 must learn of the force from member 1.
+        let member = cluster.member(2);
+        fs::remove_file(member.data_dir.join("fence")).expect("remove the fence");
+        member.clear_log();
+        member.start();
+        assert_eq!(member.exit(TIMEOUT).await.code(), Some(EXIT_DISK), "{left_behind}");
+        member.logged("continues alone as a new cluster").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_member_is_not_restored_again_and_keeps_its_revision() {
+    struct Restored {
+        fixture: Fixture,
+        backup: &'static str,
+        bump: Option<&'static str>,
+    }
+    let cases = [
+        Restored {
+            fixture: Fixture {
+                name: "9b9d9b0-restored",
+                cluster_id: 0xc6b8_bb0c_a89f_4913,
+                revision: 49,
+                oldest: LAST_REVISION,
+            },
+            backup: "backup-9b9d9b0.db",
+            bump: None,
+        },
+        Restored {
+            fixture: Fixture {
+                name: "af4bc42e-restored",
+                cluster_id: 0xeb76_215b_27f2_416c,
+                revision: 49,
+                oldest: LAST_REVISION,
+            },
+            backup: "backup-af4bc42e.db",
+            bump: None,
+        },
+        Restored {
+            fixture: Fixture {
+                name: "af4bc42e-restored-auto",
+                cluster_id: 0x5801_8529_d99e_105f,
+                revision: 3_195_692_326_001,
+                oldest: 3_195_692_326_000,
+            },
+            backup: "backup-af4bc42e.db",
+            bump: Some("auto"),
+        },
+    ];
+    for Restored { fixture, backup, bump } in cases {
+        let mut cluster = Cluster::prepare(Options::single()).await;
+        let member = cluster.member(1);
+        unpack(fixture.name, &member.data_dir);
+        member.set("RAFT_RESTORE", &path_of(backup).display().to_string());
+        if let Some(bump) = bump {
+            member.set("RAFT_RESTORE_BUMP_REVISION", bump);
+        }
+        start_twice(&mut cluster, fixture).await;
+        cluster.member(1).logged("RAFT_RESTORE has no effect").await;
+        assert_lease_and_user(cluster.client(1), fixture.name).await;
+
+        // The directory alone must tell which cluster the restore has created.
+        cluster.kill(1);
+        cluster.member(1).unset("RAFT_RESTORE");
+        cluster.member(1).unset("RAFT_RESTORE_BUMP_REVISION");
+        cluster.restart(1);
+        cluster.settled().await;
+        assert_continues(cluster.client(1), fixture, 2).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn imported_member_is_not_imported_again_and_keeps_its_ids() {
+    const ETCD_CLUSTER_ID: u64 = 0xa262_4dd5_6e65_5037;
+    /// The id that the import gave to the member `one`.
+    const MEMBER_ID: u64 = 0xb100_f1da_b8ee;
+    for (name, revision) in [
+        ("9b9d9b0-imported", LAST_REVISION),
+        ("9b9d9b0-imported-retired", LAST_REVISION + 1),
+        ("af4bc42e-imported", LAST_REVISION),
+        ("af4bc42e-imported-retired", LAST_REVISION + 1),
+    ] {
+        let fixture = Fixture { name, cluster_id: ETCD_CLUSTER_ID, revision, oldest: COMPACTED };
+        let root = tempfile::tempdir().expect("a directory");
+        let mut host = Host::new(root.path(), "one");
+        host.flags = vec![format!("--initial-cluster={}", host.entry())];
+        unpack(name, &host.data_dir);
+        for writes in 0..2 {
+            host.start_migrated();
+            host.healthy().await;
+            let client = host.client();
+            assert_continues(&client, fixture, writes).await;
+            assert_lease_and_user(&client, name).await;
+            assert_eq!(voters(&client).await, [MEMBER_ID], "{name}");
+            assert!(!host.log().contains("etcd's data are imported"), "{name}: {}", host.log());
+            // The first write makes etcd's files stale, whichever release imported them.
+            if revision + writes == LAST_REVISION {
+                host.retired_files().await;
+            }
+            host.stop(Signal::KILL).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_stays_a_replica_and_serves() {
+    let (name, revision) = ("af4bc42e-replica", LAST_REVISION + 1);
+    let fixture = Fixture { name, cluster_id: DEFAULT_CLUSTER_ID, revision, oldest: COMPACTED };
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let directory = cluster.root().join("node2");
+    unpack(name, &directory);
+    unpack("af4bc42e-voter", &cluster.member(1).data_dir);
+    let (code, found) = inspected(&directory.display().to_string());
+    let progress = &found["replica"]["revision"];
+    assert_eq!((code, progress), (Some(0), &json!(revision)), "{found:#}");
+
+    // `RAFT_ROLE` is unset, so that only the stored data can make member 2 a replica.
+    let voter = format!("1={}", cluster.member(1).peer_addr);
+    cluster.join(2, &[1], &[("RAFT_PEER_OVERRIDES", &voter)]);
+    override_peers(&mut cluster, 1);
+    cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
     cluster.restart(1);
-    cluster.settled().await;
-    cluster
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_written_by_commit_392f18e_opens_with_all_data() {
-    opened("392f18e").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_written_by_commit_c4bd72d_opens_with_all_data() {
-    has_lease_and_user(opened("c4bd72d").await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_written_by_commit_fb6fc0d_opens_with_all_data() {
-    has_lease_and_user(opened("fb6fc0d").await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_written_by_commit_77bbb127_opens_with_all_data() {
-    has_lease_and_user(opened("77bbb127").await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_written_by_commit_a9044437_opens_with_all_data() {
-    has_lease_and_user(opened("a9044437").await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_written_by_commit_36a3b026_opens_with_all_data() {
-    has_lease_and_user(opened("36a3b026").await).await;
-}
-
-async fn has_lease_and_user(mut cluster: Cluster) {
-    let lease = cluster.client(1).get("leased").await.expect("a read").kvs[0].lease;
-    assert_eq!(keep_alive(cluster.client(1), lease).await, Some(100_000));
-    let user = done(&mut cluster, 1, "auth/user/get", "", r#"{"name":"ann"}"#).await;
-    assert!(user.contains(r#""roles":["app"]"#), "{user}");
-    let role = done(&mut cluster, 1, "auth/role/get", "", r#"{"role":"app"}"#).await;
-    assert!(role.contains(r#""key":"a2V5""#), "{role}");
+    for writes in 0..2 {
+        if writes > 0 {
+            cluster.kill(2);
+            cluster.restart(2);
+        }
+        cluster.settled().await;
+        assert_continues(cluster.client(2), fixture, writes).await;
+        cluster.member(2).logged("the log says that this member is a replica").await;
+        let listed = &cluster.status_page(1).await["members"][1];
+        assert_eq!((&listed["id"], &listed["replica"]), (&json!(2), &json!(true)), "{listed:#}");
+    }
+    assert_lease_and_user(cluster.client(2), name).await;
 }
