@@ -40,11 +40,12 @@ mod verdict;
 mod waiting;
 mod wire;
 
+use crate::shared::runtime;
 use crate::shared::verdict::{INCONCLUSIVE, USAGE};
-use crate::shared::{output, runtime};
 use clap::{Arg, Args, Subcommand};
 use raft_node::cli::client::TlsFlags;
 use report::Report;
+use secrets::output;
 use setup::{Mode, Setup};
 use std::process::ExitCode;
 use verdict::Outcome;
@@ -110,6 +111,11 @@ enum Command {
 }
 
 pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
+    // The application inherits the lab's variables, and a report quotes the command line.
+    for (name, value) in std::env::vars_os() {
+        secrets::search_variable(&name.to_string_lossy(), &value.to_string_lossy());
+    }
+    secrets::search_text(&shell::own_words().join(" "));
     let refuse = |why: String| {
         output::progress(&format!("raft-drill: {why}"));
         ExitCode::from(USAGE)

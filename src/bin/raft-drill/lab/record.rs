@@ -5,7 +5,6 @@ use super::fault::{Fault, Kind, Ms};
 use super::finding::Finding;
 use super::instance::{Answer, Instance, InstanceId, Life, Period, Question, Roster};
 use super::ledger::Ledger;
-use super::secrets::Secrets;
 use super::times::Times;
 use super::traffic::{Call, Change, Connection, Keys, Watch};
 use serde::Serialize;
@@ -76,7 +75,6 @@ pub struct Record {
     pub holds: Vec<Range<Ms>>,
     /// The latest lines of the application's output.
     pub output: VecDeque<(Ms, Arc<str>)>,
-    pub secrets: Secrets,
     /// The TTL of each live lease, as last returned to a client.
     pub ttls_s: BTreeMap<i64, i64>,
     /// The prefixes under which clients queue for a lock or an election.

@@ -7,6 +7,7 @@ use super::load::Load;
 use super::outside;
 use super::record::Record;
 use super::report::Report;
+use super::secrets;
 use super::testbed::Testbed;
 use super::verdict::{self, Standard};
 use super::waiting;
@@ -115,8 +116,12 @@ impl Site {
     }
 }
 
+fn redacted(json: Value) -> Json<Value> {
+    Json(secrets::redact_json(json))
+}
+
 fn refusal(status: StatusCode, why: &str) -> Response {
-    (status, Json(json!({"error": why}))).into_response()
+    (status, redacted(json!({"error": why}))).into_response()
 }
 
 async fn guard(State(site): State<Site>, request: axum::extract::Request, next: Next) -> Response {
@@ -191,7 +196,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
         })
     };
     let lanes = probes::lanes(&record, now);
-    Json(json!({
+    redacted(json!({
         "now_ms": now,
         "is_scheduled": site.has_schedule,
         "awaited": warm_up::awaited(&record, now).map(|awaited| awaited.describe(&record)),
@@ -233,7 +238,7 @@ fn view(record: &Record, standard: &Standard) -> String {
         "instances": instances, "findings": report.findings(), "faults": latest(&report.faults()),
         "blind_spot": null, "summary": verdict.summary,
     });
-    record.secrets.redact(&view.to_string())
+    secrets::redact_json(view).to_string()
 }
 
 #[derive(Clone, Copy)]
@@ -284,7 +289,7 @@ async fn inject(State(site): State<Site>, body: Bytes) -> Response {
         Err(why) => return refusal(StatusCode::BAD_REQUEST, &why.to_string()),
     };
     match site.testbed.inject(&request).await {
-        Ok((fault, _task)) => Json(fault.json()).into_response(),
+        Ok((fault, _task)) => redacted(fault.json()).into_response(),
         Err(why) => refusal(StatusCode::UNPROCESSABLE_ENTITY, &why),
     }
 }

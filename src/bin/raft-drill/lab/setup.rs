@@ -12,13 +12,13 @@ use super::login::{self, Passwords};
 use super::members::Members;
 use super::proxy::tls::Tls;
 use super::proxy::{self, Caller, Route, balancer};
+use super::secrets::{self, output};
 use super::server::Site;
 use super::stage::Stage;
 use super::testbed::Testbed;
 use crate::shared::cluster::member::{Member, System, variable};
 use crate::shared::cluster::port::Port;
 use crate::shared::cluster::processes::{Processes, temporary_directory};
-use crate::shared::output;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use futures_util::future::OptionFuture;
@@ -53,7 +53,7 @@ impl Lab {
     /// Prints the variables, for an application that the user starts.
     pub fn print_exports(&self) {
         for (name, value) in &self.environment {
-            output::line(&format!("export {name}={}", super::shell::quoted(value)));
+            output::export(name, &super::shell::quoted(value));
         }
     }
 }
@@ -362,10 +362,9 @@ impl Setup {
     /// With `--login`, makes the passwords, which no report may show.
     fn passwords(&self, stage: &Stage) -> Option<Passwords> {
         let passwords = self.login.then(Passwords::random)?;
-        let mut record = stage.record();
-        record.course.needs_login = true;
-        record.secrets.add(&passwords.user);
-        record.secrets.add(&passwords.root);
+        stage.record().course.needs_login = true;
+        secrets::add(&passwords.user);
+        secrets::add(&passwords.root);
         Some(passwords)
     }
 }

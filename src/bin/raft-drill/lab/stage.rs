@@ -2,6 +2,7 @@
 
 use super::fault::{self, Fault, Hop, Kind, Ms};
 use super::record::Record;
+use super::secrets;
 use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -105,12 +106,13 @@ impl Stage {
             let mut line = Vec::new();
             while matches!(pipe.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line), Ok(1..))
             {
+                let text = secrets::redact(&String::from_utf8_lossy(&line));
+                let shown = label.clone() + &printable(&text);
                 let mut record = stage.record();
-                let text = record.secrets.redact(&String::from_utf8_lossy(&line));
                 if record.output.len() == LINES_MAX {
                     record.output.pop_front();
                 }
-                record.output.push_back((stage.now(), (label.clone() + &printable(&text)).into()));
+                record.output.push_back((stage.now(), shown.into()));
                 drop(record);
                 if let Some(echo) = &mut echo {
                     echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
@@ -121,11 +123,25 @@ impl Stage {
     }
 }
 
-/// The beginning of `line`, without colours and other control characters.
+/// The beginning of `line`, without secrets, colours and other control characters.
 pub fn printable(line: &str) -> String {
     let mut parts = line.trim_end().split("\u{1b}[");
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
     let all = first.into_iter().chain(rest).flat_map(str::chars);
-    all.map(|c| if c.is_control() { ' ' } else { c }).take(COLUMNS_MAX).collect()
+    let plain: String = all.map(|c| if c.is_control() { ' ' } else { c }).collect();
+    secrets::redact(&plain).chars().take(COLUMNS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_is_redacted_before_a_line_is_cut_and_after_its_colours_are_gone() {
+        secrets::add("cut-through-9");
+        let padding = " ".repeat(COLUMNS_MAX - 10);
+        assert_eq!(printable(&format!("{padding}cut-through-9")).trim(), "[redacted]");
+        assert_eq!(printable("cut-\u{1b}[1mthrough-9"), "[redacted]");
+    }
 }

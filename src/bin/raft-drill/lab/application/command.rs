@@ -118,7 +118,7 @@ impl Launcher {
         let command = self.script(script, id, number).map_err(|why| format!("did not run: {why}"));
         let Output { status, stdout, stderr } = self.execute(command?).await?;
         let Some(how) = failure(Some(status)) else { return Ok(stdout) };
-        let errors = self.stage.record().secrets.redact(&String::from_utf8_lossy(&stderr));
+        let errors = String::from_utf8_lossy(&stderr);
         let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
         Err(how
             + &complaint.map(|line| format!(" ({})", printable(line.trim()))).unwrap_or_default())
@@ -297,8 +297,8 @@ mod tests {
     #[tokio::test]
     async fn lab_records_the_shutdown_output_of_an_application_started_through_a_shell() {
         let stage = Arc::new(Stage::new(3, 0, true));
-        stage.record().secrets.add("password");
-        let environment = vec![("SECRET", "password".to_owned())];
+        crate::lab::secrets::add("shutdown-7");
+        let environment = vec![("SECRET", "shutdown-7".to_owned())];
         let launcher =
             Launcher { stage: stage.clone(), environment, entrance: None, is_quiet: true };
         let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM

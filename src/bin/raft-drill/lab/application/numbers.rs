@@ -1,6 +1,7 @@
 //! Parses the output of `--read`.
 
 use crate::lab::ledger::{Counts, Number};
+use crate::lab::secrets;
 use serde_json::Value;
 
 /// Larger numbers are refused, because many JSON libraries round them.
@@ -27,7 +28,7 @@ pub fn parse(output: &[u8]) -> Result<Counts, String> {
 }
 
 fn refusal(text: &str) -> String {
-    let shown: String = text.chars().take(SHOWN_CHARACTERS).collect();
+    let shown: String = secrets::redact(text).chars().take(SHOWN_CHARACTERS).collect();
     format!(
         "printed {shown:?}, which is not a number: print only the stored numbers, separated by \
          white space or as a JSON array"

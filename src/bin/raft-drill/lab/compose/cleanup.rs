@@ -1,6 +1,7 @@
 //! Removes what runs have created. Only the lab's own label marks a thing for removal.
 
-use crate::shared::{docker, output};
+use crate::lab::secrets::output;
+use crate::shared::docker;
 use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
 use std::time::{Duration, Instant};

@@ -20,7 +20,7 @@ mod project;
 mod refusals;
 mod separation;
 
-use crate::shared::output;
+use crate::lab::secrets::output;
 use clap::Args;
 use plan::Wishes;
 use raft_node::cli::local_path;

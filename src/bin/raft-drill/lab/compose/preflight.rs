@@ -2,8 +2,8 @@
 
 use super::model::{entries, replicas, text};
 use super::plan::Plan;
+use crate::lab::secrets::output;
 use crate::shared::docker::{self, docker};
-use crate::shared::output;
 use std::collections::BTreeSet;
 
 const SOCKET_ADVICE: &str = "Start docker. If the lab itself runs in a container, grant it \

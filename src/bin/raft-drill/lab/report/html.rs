@@ -179,7 +179,7 @@ fn place(time: &Range<Ms>, end: Ms) -> String {
 fn write_lanes(out: &mut String, lanes: &[Lane], end: Ms) -> fmt::Result {
     write!(out, "<div class=\"group\">")?;
     for (name, periods) in lanes {
-        write!(out, "<div class=\"lane\"><strong>{name}</strong><div>")?;
+        write!(out, "<div class=\"lane\"><strong>{}</strong><div>", escaped(name))?;
         for (Paint { class, label }, time) in periods {
             let title =
                 format!("{label} for {}", super::seconds(time.end.saturating_sub(time.start)));

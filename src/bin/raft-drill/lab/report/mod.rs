@@ -10,9 +10,9 @@ use super::judge::probes::{Downtime, Takeover};
 use super::judge::{self, Recovery, quoted, seconds};
 use super::record::{Process, Record};
 use super::run::reduce;
+use super::secrets::{self, output};
 use super::shell;
 use super::verdict::{self, Charge, Outcome, Verdict};
-use crate::shared::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -43,10 +43,10 @@ pub struct Report<'r> {
     pub repeats: Vec<(String, String)>,
 }
 
-/// Escapes `text` for HTML and XML, and replaces the characters that XML cannot represent.
+/// Redacts `text`, escapes it for HTML and XML, and replaces what XML cannot represent.
 fn escaped(text: &str) -> String {
     let is_illegal = |c: char| c.is_control() && c != '\n' || matches!(c, '\u{fffe}' | '\u{ffff}');
-    crate::shared::html::escaped(&text.replace(is_illegal, "\u{fffd}"))
+    crate::shared::html::escaped(&secrets::redact(text).replace(is_illegal, "\u{fffd}"))
 }
 
 impl<'r> Report<'r> {
@@ -74,7 +74,7 @@ impl<'r> Report<'r> {
     fn render(&self, write: fn(&Self, &mut String) -> fmt::Result) -> String {
         let mut text = String::new();
         write(self, &mut text).expect("writing to a String cannot fail");
-        self.record.secrets.redact(&text)
+        text
     }
 
     pub fn junit(&self) -> String {
@@ -133,7 +133,7 @@ impl<'r> Report<'r> {
             "findings": self.findings(), "faults": self.faults(),
             "text": self.lines().join("\n"),
         });
-        self.record.secrets.redact(&verdict.to_string())
+        secrets::redact_json(verdict).to_string()
     }
 
     /// The findings, for the lab's page.
@@ -348,7 +348,7 @@ impl<'r> Report<'r> {
             Some(self.time_of_day(fault.from)),
             Some(seconds(fault.to.min(self.record.end).saturating_sub(fault.from))),
             Some(wait),
-            instance.or_else(|| Some(self.record.secrets.redact(client))),
+            instance.or_else(|| Some(secrets::redact(client))),
             self.shows_downtime().then_some(down),
             self.shows_takeovers().then_some(takeover),
             Some(fault.note.clone()),
@@ -372,7 +372,7 @@ impl<'r> Report<'r> {
 
     pub fn print(&self) {
         for line in self.lines() {
-            output::line(&self.record.secrets.redact(&line));
+            output::line(&line);
         }
     }
 }
@@ -403,13 +403,14 @@ mod tests {
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
         let mut record = Record { calls, ..record(Kind::Reset) };
-        record.output = [(10_260, "<b> password".into()), (50_000, "later".into())].into();
-        record.secrets.add("password");
+        record.output = [(10_260, "<b> pass<&>word".into()), (50_000, "later".into())].into();
+        secrets::add("pass<&>word");
         let (record, verdict) = (&record, &decide(&record, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {
             let (title, repeats) = ("\u{fffe}\u{1b}".into(), vec![("Try:".into(), "a < b".into())]);
-            let [(_, html), (_, junit), _] =
+            let [(_, html), (_, junit), (_, json)] =
                 Report { record, verdict, title, manual, repeats }.files();
+            assert!(json.contains("| <b> [redacted]"), "{json}");
             for text in [&html, &junit] {
                 assert!(text.contains(":10.250") && text.contains(" Put &quot;&lt;a&gt;&quot;"));
                 assert!(text.contains(Rule::NeverRecovered.remedy()));

@@ -4,8 +4,8 @@ use super::ending::Ending;
 use crate::lab::fault::Ms;
 use crate::lab::judge::warm_up::{self, Awaited};
 use crate::lab::record::Record;
+use crate::lab::secrets::output;
 use crate::lab::stage::Stage;
-use crate::shared::output;
 use std::time::Duration;
 use tokio::time::sleep;
 

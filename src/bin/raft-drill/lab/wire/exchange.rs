@@ -6,6 +6,7 @@ use super::requests::{conclude, describe, hash};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::login::{AUTH_ENABLE, AUTHENTICATE};
 use crate::lab::record::{LAB, Record};
+use crate::lab::secrets;
 use crate::lab::stage::Stage;
 use crate::lab::traffic::{Call, Connection, Ending, Keys, Method, Watch, Write};
 use crate::shared::grpc;
@@ -309,9 +310,8 @@ impl Exchange {
             }
             Method::Authenticate => {
                 let login: pb::AuthenticateResponse = payload.decode("AuthenticateResponse")?;
-                let mut record = self.stage.record();
-                if record.admits(2 * login.token.len()) {
-                    record.secrets.add(&login.token);
+                if self.stage.record().admits(3 * login.token.len()) {
+                    secrets::add(&login.token);
                 }
                 login.header
             }

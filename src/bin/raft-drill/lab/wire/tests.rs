@@ -135,7 +135,7 @@ fn proxy_records_a_call_as_denied_when_the_member_rejects_its_auth_token() {
     }
     assert_eq!(endings(&stage)[1], (Method::Range, Ending::Denied));
     let record = stage.record();
-    assert_eq!(record.secrets.redact("abcdefgh.7"), "[redacted]");
+    assert_eq!(crate::lab::secrets::redact("abcdefgh.7"), "[redacted]");
     let endings: Vec<_> = record.watches.iter().map(|watch| watch.ending).collect();
     assert_eq!(endings, [Ending::Denied, Ending::Refused]);
 }
