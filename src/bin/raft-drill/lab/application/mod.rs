@@ -4,6 +4,7 @@
 pub mod command;
 mod numbers;
 pub mod probe;
+mod request;
 pub mod workload;
 
 use super::finding::Rule;

@@ -1,18 +1,14 @@
 //! A command or URL by which the lab asks an instance, and the polling of `--ready` and `--leads`.
 
 use super::command::{Launcher, variables};
+use super::request;
 use crate::lab::compose::exec;
 use crate::lab::instance::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Question};
 use crate::lab::ledger::{Number, WRITE_VARIABLE};
 use http::{Method, StatusCode, Uri};
-use raft_node::net::address::HostPort;
-use raft_node::net::dial::{Dialer, describe};
-use raft_node::net::tls::Dialling;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -131,9 +127,8 @@ impl Probe {
                 }
                 Self::Url(_) => {
                     let url = self.url(id).ok_or(format!("the URL of {id} is not valid"))?;
-                    let to = Destination::of(&url, launcher, id).await?;
-                    let status = to.dialer.status(&to.address, &to.path, within).await;
-                    status.map(of_status).map_err(|error| describe(&error))
+                    let response = request::send(launcher, id, (Method::GET, &url, String::new()));
+                    Ok(of_status(response.await?.status()))
                 }
             }
         };
@@ -162,14 +157,12 @@ impl Probe {
                 Self::HealthCheck => return Err("is a health check".to_owned()),
             };
             let url = expand(template, id, number).ok_or("has no valid URL")?;
-            let to = Destination::of(&url, launcher, id).await;
-            let to = to.map_err(|why| format!("gave no answer: {why}"))?;
             let body = number.map(|number| number.to_string()).unwrap_or_default();
-            let response =
-                to.dialer.fetch(&to.address, (method, &to.path, body.into()), within).await;
-            let response = response.map_err(|why| format!("gave no answer: {}", describe(&why)))?;
+            let silence = |why| format!("gave no answer: {why}");
+            let response = request::send(launcher, id, (method, &url, body)).await;
+            let response = response.map_err(silence)?;
             match of_status(response.status()) {
-                (Answer::Yes, _) => Ok(response.into_body().into()),
+                (Answer::Yes, _) => request::body(response).await.map_err(silence),
                 (_, wording) => Err(wording),
             }
         };
@@ -215,47 +208,13 @@ fn of_status(status: StatusCode) -> (Answer, String) {
     (answer, format!("answered with the status {}", status.as_u16()))
 }
 
-/// Where the request for a URL goes.
-struct Destination {
-    dialer: Dialer,
-    address: HostPort,
-    path: String,
-    /// The task that carries the connection to `address` into a container.
-    _forwarder: JoinSet<()>,
-}
-
-impl Destination {
-    /// The URL of a container is dialled from within that container's network.
-    async fn of(url: &Uri, launcher: &Launcher, id: InstanceId) -> Result<Self, String> {
-        let (dialer, port) = match url.scheme_str() {
-            // Skip verification, because an application under test usually has a self-signed
-            // certificate.
-            Some("https") => (Dialer::secured(Dialling::unverified()), 443),
-            _ => (Dialer::plain(), 80),
-        };
-        let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
-        let (mut address, mut forwarder) = (format!("{host}:{port}"), JoinSet::new());
-        if let Some(entrance) = &launcher.entrance {
-            let pipe = entrance.containers.dial(id, host.trim_matches(['[', ']']), port).await?;
-            let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|why| why.to_string())?;
-            address = listener.local_addr().map_err(|why| why.to_string())?.to_string();
-            // The splice outlives the request, so that the instance sees a close and not a reset.
-            forwarder.spawn(async move {
-                drop(listener.accept().await.map(|(stream, _)| tokio::spawn(pipe.splice(stream))));
-            });
-        }
-        let address = address.parse().map_err(|_| format!("{address} is not a valid address"))?;
-        let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
-        Ok(Self { dialer, address, path: format!("{}{query}", url.path()), _forwarder: forwarder })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Answer::{No, Silence, Yes};
     use super::*;
     use crate::lab::stage::Stage;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
 
     const WITHIN: Ms = 60_000;
 
