@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 const SHELL: &str = "/bin/sh";
 /// The beginnings of docker's own messages, which come with an exit code as if from the command.
-const DOCKER_ERRORS: [&str; 5] = [
+const DOCKER_ERRORS: [&str; 7] = [
     "Error response from daemon",
     "Error: No such",
     "Cannot connect to the Docker daemon",
+    "failed to connect to the docker API",
+    "permission denied while trying to connect to the docker API",
     "error during connect",
     "OCI runtime exec failed",
 ];
@@ -146,6 +148,8 @@ mod tests {
         for (code, stdout, stderr, is_dockers) in [
             (1, "", "Error response from daemon: Container 0a is paused", true),
             (126, "OCI runtime exec failed: executable file not found in $PATH", "", true),
+            (1, "", "failed to connect to the docker API at unix:///run/docker.sock", true),
+            (1, "", "failed to connect to the database", false),
             (1, "", "Error: not the leader", false),
             (0, "Error response from daemon", "", false),
         ] {
