@@ -103,6 +103,8 @@ pub struct Course {
     pub planned: usize,
     /// The faults of the scenario that this lab cannot play, and why.
     pub omitted: Vec<(Kind, &'static str)>,
+    /// The first omitted fault that the user has asked for by its name.
+    pub skipped: Option<(Kind, &'static str)>,
     pub has_containers: bool,
     pub needs_login: bool,
     pub asks_ready: bool,

@@ -276,6 +276,7 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
     let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
     let stands_alone = testbed.stage.record().stands_alone();
     let (mut steps, mut omitted, mut first_obstacle) = (Vec::new(), Vec::new(), None);
+    let mut skipped = None;
     for step in scenario.steps_for(instances) {
         let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
         let lacks_caller = stands_alone && step.kind.needs_caller();
@@ -287,6 +288,8 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
             || step.kind.hits_instance() && instances < 2
             || step.kind == Kind::Isolate
             || lacks_caller;
+        skipped = skipped
+            .or(obstacle.filter(|_| step.origin == Origin::Named).map(|why| (step.kind, why)));
         match obstacle {
             Some(_) if is_unused && step.origin != Origin::Named => {}
             Some(why) if omitted.contains(&(step.kind, why)) => {}
@@ -301,6 +304,7 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
     let course = &mut testbed.stage.record().course;
     course.planned = steps.len();
     course.omitted = omitted;
+    course.skipped = skipped;
     Ok(steps)
 }
 

@@ -220,6 +220,9 @@ fn shortfall(record: &Record) -> Option<String> {
         let hint = if record.needs_failover() { "" } else { OWN_FAULT };
         return Some(format!("{NO_FAULT}{hint}"));
     }
+    if let Some((kind, why)) = record.course.skipped {
+        return Some(format!("the fault {} of --scenario was skipped: {why}", kind.name()));
+    }
     let (played, planned) =
         (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
     let cause = record.final_exit().map(|why| format!(", because {why}")).unwrap_or_default();
@@ -306,6 +309,18 @@ mod tests {
                 },
                 [Passed; 2],
                 "",
+            ),
+            (
+                "an omitted fault of a group",
+                |r| r.course.omitted.push((Kind::CutOff, "no call")),
+                [Passed; 2],
+                "",
+            ),
+            (
+                "a named fault that was skipped",
+                |r| r.course.skipped = Some((Kind::CutOff, "no call")),
+                [Inconclusive; 2],
+                "cut-off of --scenario was skipped: no call",
             ),
             ("a dead client", die, [Failed; 2], ""),
             ("a warning", repeat_events, [Passed, Failed], ""),
