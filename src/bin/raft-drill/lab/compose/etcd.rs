@@ -1,6 +1,6 @@
 //! Recognises the services that are members of etcd or of raft-node, and their client ports.
 
-use super::model::{entries, items, text};
+use super::model::{entries, items, replicas, text};
 use serde_json::Value;
 
 const USUAL_PORT: u16 = 2379;
@@ -37,9 +37,9 @@ fn flag<'w>(words: &'w [String], name: &str) -> Option<&'w str> {
     })
 }
 
-/// Whether `service` runs a member. A command decides before the image does, because jobs use
-/// etcd's image for `etcdctl`, and Patroni's image runs etcd.
-pub fn is_member(service: &Value) -> bool {
+/// Whether the command or the image of `service` shows a member. A command decides before the image
+/// does, because jobs use etcd's image for `etcdctl`, and Patroni's image runs etcd.
+fn runs_member(service: &Value) -> bool {
     let words = words(service);
     let starts_server = |at: usize| {
         SERVERS.contains(&file_name(&words[at]))
@@ -48,13 +48,46 @@ pub fn is_member(service: &Value) -> bool {
     };
     let image = file_name(text(&service["image"])).split([':', '@']).next().unwrap_or_default();
     let is_servers_image = SERVERS.contains(&image) || image.ends_with("-etcd");
-    let has_variable = |name: &&str| service["environment"][name].is_string();
     let keeps_program = words.first().is_none_or(|first| first.starts_with('-'));
-    let is_tool = |word: &String| TOOLS.contains(&file_name(word));
     (0..words.len()).any(starts_server)
         || flag(&words, "listen-client-urls").is_some()
         || keeps_program && is_servers_image
-        || MEMBER_VARIABLES.iter().any(has_variable) && !words.iter().any(is_tool)
+}
+
+fn has_member_variables(service: &Value) -> bool {
+    MEMBER_VARIABLES.iter().any(|name| service["environment"][name].is_string())
+        && !words(service).iter().any(|word| TOOLS.contains(&file_name(word)))
+}
+
+/// The services of `model` that run members. Variables are weak evidence, because services share
+/// their `env_file`. So they decide only if no command or image does, and only among services that
+/// are alike: these run one program, and all of them or none are among the `instances`.
+pub fn members(model: &Value, instances: &[String]) -> Result<Vec<String>, String> {
+    let those = |is_member: fn(&Value) -> bool| -> Vec<String> {
+        let services = entries(&model["services"]).filter(|(_, it)| replicas(it) > 0);
+        services.filter(|(_, it)| is_member(it)).map(|(name, _)| name.clone()).collect()
+    };
+    let shown = those(runs_member);
+    if !shown.is_empty() {
+        return Ok(shown);
+    }
+    let suspects = those(has_member_variables);
+    let program = |name: &String| {
+        let service = &model["services"][name];
+        let mut words = words(service);
+        words.truncate(words.iter().take_while(|it| it == &"-c" || !it.starts_with('-')).count());
+        (service["image"].as_str().ok_or(&service["build"]), words)
+    };
+    let are_alike =
+        |a, b| program(a) == program(b) && instances.contains(a) == instances.contains(b);
+    if !suspects.iter().all(|name| are_alike(name, &suspects[0])) {
+        return Err(format!(
+            "the services {} have the variables of a member of etcd, perhaps from a shared \
+             env_file: name those that run etcd with --etcd-service, or test all with --service",
+            suspects.join(", ")
+        ));
+    }
+    Ok(suspects)
 }
 
 /// The URLs on which the member `service` listens for clients, as far as the compose file has them.
@@ -101,6 +134,34 @@ pub fn has_password(service: &Value) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    fn is_member(service: &Value) -> bool {
+        members(&json!({"services": {"a": service}}), &[]).unwrap() == ["a"]
+    }
+
+    #[test]
+    fn variables_that_services_share_make_no_member_of_an_application() {
+        let with_variables = |mut service: Value| {
+            service["environment"] = json!({"ETCD_ADVERTISE_CLIENT_URLS": "http://kv:2379"});
+            service
+        };
+        let mine = |command: &[&str]| json!({"image": "mine", "command": command});
+        for (app, kv, tested, expected) in [
+            (json!({"image": "shop"}), json!({"image": "bitnami/etcd"}), "app", Some("kv")),
+            (mine(&["serve"]), mine(&["etcd"]), "app", Some("kv")),
+            (mine(&["/run", "--name=a"]), mine(&["/run", "--name=b"]), "web", Some("app kv")),
+            (mine(&["/run", "--name=a"]), mine(&["/run", "--name=b"]), "app kv", Some("app kv")),
+            (mine(&["/run", "--serve"]), mine(&["/run", "--store"]), "app", None),
+            (mine(&["sh", "-c", "/serve"]), mine(&["sh", "-c", "/run"]), "web", None),
+            (json!({"build": {"context": "a"}}), json!({"build": {"context": "b"}}), "web", None),
+        ] {
+            let model = json!({"services": {"app": with_variables(app), "kv": with_variables(kv)}});
+            let instances: Vec<_> = tested.split(' ').map(str::to_owned).collect();
+            let found = members(&model, &instances).map(|names| names.join(" "));
+            assert_eq!(found.as_deref().ok(), expected, "{model}");
+            assert!(found.err().is_none_or(|why| why.contains("--etcd-service")));
+        }
+    }
 
     #[test]
     fn member_is_recognised_by_its_command_its_image_or_its_variables() {

@@ -85,6 +85,7 @@ impl Plan {
     pub fn new(mut model: Value, wishes: &Wishes) -> Result<Self, String> {
         let instances = instances(&model, wishes)?;
         let replaced = replaced(&model, wishes)?;
+        let (tests_members, replaced) = (replaced.is_none(), replaced.unwrap_or_default());
         let mut gateways: Vec<_> = replaced
             .iter()
             .enumerate()
@@ -100,7 +101,7 @@ impl Plan {
         if !gateways.is_empty() {
             let names: Vec<_> = gateways.iter().map(|gateway| gateway.endpoint(0)).collect();
             notes.push(format!("The lab's cluster replaces {}.", names.join(", ")));
-        } else if !tests_members(&model, wishes) {
+        } else if !tests_members {
             add_lab_host(&mut model)?;
             gateways.push(Gateway::of_lab(wishes.size));
             notes.push("The project has no etcd, so its services get the lab's variables.".into());
@@ -189,17 +190,14 @@ fn instances(model: &Value, wishes: &Wishes) -> Result<Vec<Replica>, String> {
     }
 }
 
-/// Whether an instance is itself a member of a cluster.
-fn tests_members(model: &Value, wishes: &Wishes) -> bool {
-    wishes.services.iter().any(|name| etcd::is_member(&model["services"][name]))
-}
-
-/// The services whose place the lab's cluster takes.
-fn replaced(model: &Value, wishes: &Wishes) -> Result<Vec<String>, String> {
-    let mut names = wishes.etcd_services.clone();
-    if names.is_empty() && !tests_members(model, wishes) {
-        let services = entries(&model["services"]).filter(|(_, it)| replicas(it) > 0);
-        names.extend(services.filter(|(_, it)| etcd::is_member(it)).map(|(name, _)| name.clone()));
+/// The services whose place the lab's cluster takes. `None` if an instance is itself a member.
+fn replaced(model: &Value, wishes: &Wishes) -> Result<Option<Vec<String>>, String> {
+    let names = match &wishes.etcd_services[..] {
+        [] => etcd::members(model, &wishes.services)?,
+        named => named.to_vec(),
+    };
+    if names.iter().any(|name| wishes.services.contains(name)) {
+        return Ok(None);
     }
     for (at, name) in names.iter().enumerate() {
         if names[..at].contains(name) {
@@ -212,7 +210,7 @@ fn replaced(model: &Value, wishes: &Wishes) -> Result<Vec<String>, String> {
             ));
         }
     }
-    Ok(names)
+    Ok(Some(names))
 }
 
 /// Adds the service [`LAB_HOST`], on all networks.
