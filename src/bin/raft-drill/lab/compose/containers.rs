@@ -2,7 +2,9 @@
 
 use super::census::Census;
 use super::cleanup::PROJECT_LABEL;
+use super::hooks;
 use super::inspection::{Inspection, Status};
+use super::plan::Plan;
 use crate::lab::fault::{Fault, Kind};
 use crate::lab::instance::InstanceId;
 use crate::lab::relay::{Pipe, Tunnel};
@@ -11,6 +13,7 @@ use crate::lab::stage::Stage;
 use crate::shared::docker;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, TryFutureExt as _};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -45,6 +48,8 @@ pub struct Containers {
     stage: Arc<Stage>,
     project: String,
     image: String,
+    /// The settings of each service, by its name.
+    services: Value,
     census: Mutex<Census>,
     /// The relay of each instance's latest life. Each start gives a container a new network.
     relays: Mutex<BTreeMap<InstanceId, Relay>>,
@@ -67,7 +72,8 @@ pub fn relay_command(project: &str, image: &str, options: &[&str]) -> Command {
 
 impl Containers {
     /// Follows the containers in `census`, which have not started yet.
-    pub fn follow(stage: Arc<Stage>, project: &str, image: &str, census: Census) -> Arc<Self> {
+    pub fn follow(stage: Arc<Stage>, project: &str, plan: &Plan, census: Census) -> Arc<Self> {
+        let image = &plan.image;
         let freezer = Tunnel::open(relay_command(project, image, &FREEZER_OPTIONS));
         let freezer = freezer.map_ok(|(tunnel, _)| tunnel);
         let freezer = freezer.map_err(|why| format!("{NO_FREEZER} ({why})")).boxed().shared();
@@ -75,7 +81,8 @@ impl Containers {
         let containers = Arc::new(Self {
             stage,
             project: project.to_owned(),
-            image: image.to_owned(),
+            image: image.clone(),
+            services: plan.model["services"].clone(),
             census: Mutex::new(census),
             relays: Mutex::default(),
             freezer,
@@ -244,6 +251,23 @@ impl Containers {
         self.refresh().await
     }
 
+    /// Runs the hooks with this `key`. The fault goes on without a hook that fails, as a real one
+    /// would.
+    async fn run_hooks(&self, key: &str, id: InstanceId) {
+        let container = self.of(id);
+        let all = &self.services[&container.replica.service][key];
+        if let Err(why) = hooks::run(all, &container.id).await {
+            let note = format!("The hook {key} of {} failed: {why}", container.name());
+            self.stage.record().course.notes.push(note);
+        }
+    }
+
+    async fn start(self: &Arc<Self>, id: InstanceId) -> Result<(), String> {
+        self.command("start", id).await?;
+        self.run_hooks("post_start", id).await;
+        Ok(())
+    }
+
     /// Does to a container what `fault` demands, and returns once that is in effect.
     pub async fn inject(self: &Arc<Self>, fault: &Fault) -> Result<(), String> {
         let Some(id) = fault.instance else { return Ok(()) };
@@ -253,8 +277,11 @@ impl Containers {
             self.command("kill", id).await?;
         }
         match fault.kind {
-            Kind::StopInstance => self.command("stop", id).await,
-            Kind::ColdStart => self.command("start", id).await,
+            Kind::StopInstance => {
+                self.run_hooks("pre_stop", id).await;
+                self.command("stop", id).await
+            }
+            Kind::ColdStart => self.start(id).await,
             Kind::FreezeInstance => {
                 self.freezer.clone().await?.freeze(self.running(id)?.processes()).await
             }
@@ -269,7 +296,7 @@ impl Containers {
         let life = self.of(id);
         let has_ended_it = fault.kind.keeps_instance_down() || fault.kind == Kind::ColdStart;
         if has_ended_it && matches!(life.status, Status::Exited(_)) {
-            return self.command("start", id).await;
+            return self.start(id).await;
         }
         let undoing = async {
             match fault.kind {

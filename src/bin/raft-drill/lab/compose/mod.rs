@@ -3,7 +3,8 @@
 //! - `model` reads the project, and `plan` decides what becomes of it: `etcd` recognises the
 //!   members, `refusals` stops what could do harm, and `separation` makes the copy.
 //! - `preflight` checks docker and the images, `project` starts the copy, and `cleanup` removes it.
-//! - `containers` injects the faults. It follows each `inspection` by docker in the `census`.
+//! - `containers` injects the faults, and runs the `hooks`. It follows each `inspection` by docker
+//!   in the `census`.
 //! - `gateway` carries the containers' calls to the cluster, and `exec` runs commands in them.
 
 mod census;
@@ -12,6 +13,7 @@ mod containers;
 mod etcd;
 pub mod exec;
 mod gateway;
+mod hooks;
 mod inspection;
 mod model;
 mod plan;

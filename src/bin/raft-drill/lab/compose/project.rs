@@ -177,7 +177,7 @@ impl<'p> Project<'p> {
         let note = format!("In {}, {}.", self.name, names.join(", "));
         output::progress(&note);
         stage.record().course.notes.push(note);
-        let containers = Containers::follow(stage.clone(), &self.name, &plan.image, census);
+        let containers = Containers::follow(stage.clone(), &self.name, plan, census);
         let entrance = Arc::new(Entrance::new(containers, plan.instances.len()).await);
         let gateways = gateways.into_iter().map(|found| (found.replica.service, found.id));
         Ok(Created { entrance, model, gateways: gateways.collect() })
