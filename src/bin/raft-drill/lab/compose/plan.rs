@@ -233,6 +233,7 @@ fn install(model: &mut Value, gateway: &Gateway, image: &str) {
         "image": image, "pull_policy": "never", "entrypoint": ["/raft-drill", "lab", "relay"],
         "command": ports, "stdin_open": true, "healthcheck": {"disable": true},
     });
+    let built = separation::built_images(model, &gateway.service);
     let mut former = model["services"][&gateway.service].take();
     for key in ["networks", "network_mode", "hostname", "domainname", "container_name"] {
         if let Some(value) = remove(&mut former, key) {
@@ -247,8 +248,7 @@ fn install(model: &mut Value, gateway: &Gateway, image: &str) {
         {
             need["condition"] = json!("service_started");
         }
-        let shares_image =
-            !text(&former["image"]).is_empty() && service["image"] == former["image"];
+        let shares_image = built.contains(&separation::short_name(text(&service["image"])).into());
         let needs_build = shares_image && service["build"].is_null() && *name != gateway.service;
         if needs_build && let Some(build) = remove(&mut former, "build") {
             service["build"] = build;

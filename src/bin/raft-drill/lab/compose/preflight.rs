@@ -2,6 +2,7 @@
 
 use super::model::{entries, replicas, text};
 use super::plan::Plan;
+use super::separation::{built_images, short_name};
 use crate::lab::secrets::output;
 use crate::shared::docker::{self, docker};
 use std::collections::BTreeSet;
@@ -51,12 +52,11 @@ pub fn check_images(plan: &Plan) -> Result<(), String> {
         ));
     }
     let services = || entries(&plan.model["services"]);
-    let built = services().filter(|(_, service)| !service["build"].is_null());
-    let built: BTreeSet<&str> =
-        built.filter_map(|(_, service)| service["image"].as_str()).collect();
+    let built: BTreeSet<String> =
+        services().flat_map(|(name, _)| built_images(&plan.model, name)).collect();
     for (name, service) in services().filter(|(_, service)| replicas(service) > 0) {
         let image = text(&service["image"]);
-        if image.is_empty() || built.contains(image) || has_image(image) {
+        if image.is_empty() || built.contains(short_name(image)) || has_image(image) {
             continue;
         }
         let missing = format!("the image {image:?} of the service {name} is missing");

@@ -88,8 +88,8 @@ impl<'p> Project<'p> {
     /// The plan's model, with the project's labels and the `provisions`.
     fn model(&self, provisions: &Provisions) -> Value {
         let (mut model, labels) = (self.plan.model.clone(), json!({PROJECT_LABEL: self.name}));
-        model["name"] = json!(self.name);
         separation::rename_builds(&mut model, &self.name, &self.plan.image);
+        model["name"] = json!(self.name);
         let shares_files = !provisions.files.is_empty();
         for (name, service) in entries_mut(&mut model["services"]) {
             let is_gateway = self.plan.is_gateway(name);

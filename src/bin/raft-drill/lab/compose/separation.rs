@@ -28,11 +28,13 @@ pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<Strin
         keep_host_names(&original, name, service);
         // A label could make the user's own proxy route to the copy, and a logging driver could
         // feed the user's own collector.
-        for key in ["container_name", "ports", "profiles", "labels", "logging"] {
+        for key in ["container_name", "ports", "profiles", "labels", "label_file", "logging"] {
             remove(service, key);
         }
         if let Some(build) = service.get_mut("build") {
-            remove(build, "tags");
+            // A container inherits the labels of its image, and `cache_to` writes to a registry.
+            remove(build, "labels");
+            remove(build, "cache_to");
         }
     }
     for (_, volume) in model.get_mut("volumes").into_iter().flat_map(entries_mut) {
@@ -64,23 +66,43 @@ pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<Strin
     Ok(notes)
 }
 
+/// `image` without the parts that docker assumes, so that two names of one image are equal.
+pub fn short_name(image: &str) -> &str {
+    let image = image.strip_prefix("docker.io/").unwrap_or(image);
+    let image = image.strip_prefix("library/").unwrap_or(image);
+    image.strip_suffix(":latest").unwrap_or(image)
+}
+
+/// The short names that the build of the service `name` gives to its image in the user's project.
+pub fn built_images(model: &Value, name: &str) -> Vec<String> {
+    let service = &model["services"][name];
+    let usual = format!("{}-{name}", text(&model["name"]));
+    let tags = items(&service["build"]["tags"]).map(text);
+    let all = tags.chain([service["image"].as_str().unwrap_or(&usual)]);
+    all.filter(|_| !service["build"].is_null()).map(|image| short_name(image).to_owned()).collect()
+}
+
 /// Makes Compose build each image anew, under a name of `project`. The user's own tag may be stale,
 /// and must not move. The lab's image is never built.
 pub fn rename_builds(model: &mut Value, project: &str, lab_image: &str) {
-    let mut renamed = BTreeMap::new();
+    let (original, mut renamed) = (model.clone(), BTreeMap::new());
     for (name, service) in entries_mut(&mut model["services"]) {
         if service["image"] == lab_image {
             remove(service, "build");
             service["pull_policy"] = json!("never");
-        } else if service.get("build").is_some() {
+        } else if let Some(build) = service.get_mut("build") {
+            remove(build, "tags");
             let own = json!(format!("{project}-{}", name.to_lowercase()));
-            let former = std::mem::replace(&mut service["image"], own.clone());
-            renamed.entry(text(&former).to_owned()).or_insert(own);
+            for former in built_images(&original, name) {
+                renamed.entry(former).or_insert(own.clone());
+            }
+            service["image"] = own;
             service["pull_policy"] = json!("build");
         }
     }
-    for (_, service) in entries_mut(&mut model["services"]) {
-        if let Some(own) = service["image"].as_str().and_then(|image| renamed.get(image)) {
+    let others = entries_mut(&mut model["services"]).filter(|(_, it)| it["image"] != lab_image);
+    for (_, service) in others {
+        if let Some(own) = renamed.get(short_name(text(&service["image"]))) {
             service["image"] = own.clone();
             service["pull_policy"] = json!("never");
         }
@@ -138,10 +160,11 @@ mod tests {
                 "db": {
                     "container_name": "pg", "ports": [{"target": 5432, "published": "5432"}],
                     "labels": {"traefik.enable": "true"}, "profiles": ["full"],
+                    "label_file": ["/shop/labels"],
                     "networks": {"back": {"aliases": ["sql"]}, "edge": null},
                     "volumes": [{"type": "volume", "source": "data"}],
                 },
-                "web": {"networks": {"back": null}},
+                "web": {"networks": {"back": null}, "build": {"cache_to": ["a"], "labels": {}}},
             },
             "networks": {
                 "back": {"name": "backend", "ipam": {"config": [{"subnet": "10.5.0.0/24"}]}},
@@ -158,6 +181,7 @@ mod tests {
         let notes = separate(&mut model, &[]).unwrap();
         let keys: Vec<_> = entries(&model["services"]["db"]).map(|(key, _)| key).collect();
         assert_eq!(keys, ["networks", "volumes"]);
+        assert_eq!(model["services"]["web"]["build"], json!({}));
         assert_eq!(model["volumes"], json!({"data": {}}));
         let back = json!({"ipam": {"config": [{"subnet": "10.5.0.0/24"}]}});
         assert_eq!(model["networks"], json!({"back": back, "edge": {}}));
@@ -180,6 +204,25 @@ mod tests {
             "db": {"image": "postgres"}, "node": {"image": "ours", "pull_policy": "never"},
         });
         assert_eq!(model["services"], expected);
+    }
+
+    #[test]
+    fn service_gets_the_fresh_build_under_any_name_of_that_build() {
+        for (image, expected) in [
+            ("shop-app", "run-app"),
+            ("docker.io/library/shop-app:latest", "run-app"),
+            ("tagged:1", "run-app"),
+            ("shop-app:1", "shop-app:1"),
+            ("shop-db", "shop-db"),
+        ] {
+            let mut model = json!({"name": "shop", "services": {
+                "app": {"build": {"tags": ["tagged:1"]}}, "db": {"image": "postgres"},
+                "job": {"image": image},
+            }});
+            rename_builds(&mut model, "run", "ours");
+            assert_eq!(model["services"]["job"]["image"], expected);
+            assert_eq!(model["services"]["app"]["build"], json!({}));
+        }
     }
 
     #[test]
