@@ -21,9 +21,9 @@ services:
       args:
         REVISION: ${NODE_REVISION:-unknown}
         PROFILE: ${NODE_PROFILE:-release}
-    entrypoint: [raft-drill, lab, run]
+    entrypoint: [raft-drill, lab, run, --relay-image=raft-node-lab]
+    # Any further variable would override the one of that name in your `.env`.
     environment:
-      NODE_IMAGE: raft-node-lab
       COMPOSE_PROFILES:
     # The folder has the same path as on the host, because docker resolves bind mounts there.
     working_dir: &here ${PWD:?use a POSIX shell, on Windows that of WSL}

@@ -44,9 +44,11 @@ use crate::shared::runtime;
 use crate::shared::verdict::{INCONCLUSIVE, USAGE};
 use clap::{Arg, Args, Subcommand};
 use raft_node::cli::client::TlsFlags;
+use raft_node::cli::local_path;
 use report::Report;
 use secrets::output;
 use setup::{Mode, Setup};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use verdict::Outcome;
 use waiting::interruption;
@@ -108,6 +110,12 @@ enum Command {
     /// Carry the lab's connections into a container's network, over standard input and output
     #[command(hide = true)]
     Relay { ports: Vec<u16> },
+    /// Print what a mount holds, as JSON
+    #[command(hide = true)]
+    Examine {
+        #[arg(value_parser = local_path())]
+        path: PathBuf,
+    },
 }
 
 pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
@@ -135,6 +143,11 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
             // A read of the standard input would block the runtime's shutdown.
             runtime.shutdown_background();
             served.map(|()| Outcome::Passed)
+        }
+        Some(Command::Examine { path }) => {
+            // The lab needs the content of a secret file as it is, in order to redact it.
+            crate::shared::output::line(&serde_json::json!(compose::examine(&path)).to_string());
+            Ok(Outcome::Passed)
         }
         Some(Command::Fault { request, lab }) => {
             let body = serde_json::to_string(&request).expect("a request always serializes");

@@ -106,6 +106,8 @@ pub struct Course {
     /// The first omitted fault that the user has asked for by its name.
     pub skipped: Option<(Kind, &'static str)>,
     pub has_containers: bool,
+    /// Whether the lab has started containers that reach only each other.
+    pub runs_closed_copy: bool,
     pub needs_login: bool,
     pub asks_ready: bool,
     pub asks_leads: bool,

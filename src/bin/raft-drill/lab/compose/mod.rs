@@ -9,6 +9,7 @@
 
 mod census;
 mod cleanup;
+mod confinement;
 mod containers;
 mod etcd;
 pub mod exec;
@@ -16,6 +17,7 @@ mod gateway;
 mod hooks;
 mod inspection;
 mod model;
+mod mounts;
 mod plan;
 mod preflight;
 mod project;
@@ -23,12 +25,15 @@ mod refusals;
 mod separation;
 
 use crate::lab::secrets::output;
+use crate::shared::runtime;
 use clap::Args;
+use mounts::SECTIONS;
 use plan::Wishes;
 use raft_node::cli::local_path;
 use std::path::PathBuf;
 
 pub use containers::Containers;
+pub use mounts::examine;
 pub use plan::{BALANCER_PORT, LAB_HOST, PAGE_PORT, Plan, Target};
 pub use project::{Created, Project};
 
@@ -49,9 +54,18 @@ pub struct ComposeArgs {
     #[arg(long = "etcd-service", value_name = "NAME,…", value_delimiter = ',')]
     #[arg(requires = "compose")]
     etcd_services: Vec<String>,
-    /// With --compose: let the containers use external volumes and writable bind mounts
+    /// With --compose: let the containers use this host's writable folders, sockets and devices,
+    /// and external volumes
     #[arg(long, requires = "compose")]
     allow_mounts: bool,
+    /// With --compose: open the copy's networks, so that the containers reach this host, the
+    /// internet and your real systems
+    #[arg(long, requires = "compose")]
+    allow_network: bool,
+    /// The image with `/raft-drill`, for the lab's own container. There, the variable would
+    /// override the user's `.env`.
+    #[arg(long, hide = true, overrides_with = "relay_image")]
+    relay_image: Option<String>,
 }
 
 /// The options of the lab that bear on a plan.
@@ -90,11 +104,13 @@ impl ComposeArgs {
         }
         preflight::check_tools()?;
         cleanup::remove_abandoned();
-        let image = std::env::var(IMAGE_VARIABLE).ok().filter(|image| !image.is_empty());
+        let exported = || std::env::var(IMAGE_VARIABLE).ok().filter(|image| !image.is_empty());
+        let image = self.relay_image.clone().or_else(exported);
         let wishes = Wishes {
             services: self.services.clone(),
             etcd_services: self.etcd_services.clone(),
             allows_mounts: self.allow_mounts,
+            allows_network: self.allow_network,
             restarts_instances: restarts,
             has_tls: cluster.has_tls,
             size: cluster.size,
@@ -114,6 +130,13 @@ impl ComposeArgs {
             _ => plan(&[])?,
         };
         preflight::check_images(&plan)?;
+        let mounted = mounts::all_read_only_paths(&plan.model).filter(|_| !self.allow_mounts);
+        let files = SECTIONS.into_iter().flat_map(|section| mounts::files(&plan.model, section));
+        let examining = mounts::examine_all(mounted.chain(files).collect(), &plan.image);
+        let examined = runtime::runtime().block_on(examining)?;
+        if !self.allow_mounts {
+            refusals::check_mounts(&plan.model, &examined)?;
+        }
         plan.notes.iter().for_each(|note| output::progress(note));
         let directory = std::path::absolute(first).map_err(|why| why.to_string())?;
         Ok(Some(Checked { plan, directory: directory.with_file_name("") }))

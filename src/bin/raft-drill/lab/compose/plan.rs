@@ -2,7 +2,8 @@
 //! of its etcd, and the model that Compose starts.
 
 use super::model::{entries, entries_mut, items, remove, replicas, text};
-use super::{etcd, refusals, separation};
+use super::mounts::Examinations;
+use super::{confinement, etcd, refusals, separation};
 use crate::lab::instance::InstanceId;
 use serde_json::{Value, json};
 
@@ -16,11 +17,13 @@ const MEMBER_PORTS: [u16; 9] = [2379, 22379, 32379, 42379, 52379, 12379, 12380, 
 
 /// The user's options, and the facts of the host, from which a plan follows.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Wishes {
     pub services: Vec<String>,
     /// The services to replace. If there are none, the members of etcd are recognised.
     pub etcd_services: Vec<String>,
     pub allows_mounts: bool,
+    pub allows_network: bool,
     pub restarts_instances: bool,
     pub has_tls: bool,
     /// The number of members of the lab's cluster.
@@ -77,6 +80,8 @@ pub struct Plan {
     /// own tools to the lab's cluster.
     pub gateways: Vec<Gateway>,
     pub image: String,
+    /// Whether the containers reach only each other.
+    pub is_closed: bool,
     /// What the plan has changed in the project, as sentences.
     pub notes: Vec<String>,
 }
@@ -120,15 +125,20 @@ impl Plan {
         separation::prune(&mut model);
         refusals::check_features(&model, &wishes.services)?;
         if !wishes.allows_mounts {
-            refusals::check_mounts(&model)?;
+            refusals::check_mounts(&model, &Examinations::new())?;
         }
         notes.extend(separation::separate(&mut model, &wishes.taken_subnets)?);
+        let is_closed = !wishes.allows_network;
+        if is_closed {
+            notes.extend(confinement::close(&mut model));
+            notes.push(confinement::CLOSED.to_owned());
+        }
         for name in wishes.services.iter().filter(|_| wishes.restarts_instances) {
             let service = &mut model["services"][name];
             service["restart"] = json!("always");
             service.get_mut("deploy").and_then(|deploy| remove(deploy, "restart_policy"));
         }
-        Ok(Self { model, instances, gateways, image: wishes.image.clone(), notes })
+        Ok(Self { model, instances, gateways, image: wishes.image.clone(), is_closed, notes })
     }
 
     pub fn is_gateway(&self, service: &str) -> bool {
@@ -293,7 +303,7 @@ mod tests {
         assert_eq!(services["store"]["networks"]["default"]["aliases"][0], "kv");
         assert_eq!(services["app"]["depends_on"]["store"]["condition"], "service_started");
         assert!(!plan.has_lab_host());
-        assert_eq!(plan.notes, ["The lab's cluster replaces store:2379."]);
+        assert_eq!(plan.notes, ["The lab's cluster replaces store:2379.", confinement::CLOSED]);
     }
 
     #[test]
@@ -349,6 +359,20 @@ mod tests {
         assert!(refusal(&secured).contains("--allow-mounts"));
         let all = Wishes { allows_mounts: true, restarts_instances: true, ..secured };
         assert_eq!(Plan::new(model, &all).unwrap().model["services"]["app"]["restart"], "always");
+    }
+
+    #[test]
+    fn networks_are_closed_unless_the_option_opens_them() {
+        let mut model = project(json!({"app": {"scale": 2}}));
+        model["networks"]["default"] = json!({"driver": "macvlan"});
+        for allows_network in [false, true] {
+            let plan = Plan::new(model.clone(), &Wishes { allows_network, ..wishes("app") });
+            let Plan { model, notes, .. } = plan.unwrap();
+            assert_ne!(model["networks"]["default"]["driver"], "macvlan");
+            assert_eq!(model["networks"]["default"]["internal"].is_null(), allows_network);
+            assert_eq!(model["services"][LAB_HOST]["dns"].is_null(), allows_network);
+            assert_eq!(notes.concat().contains("--allow-network"), !allows_network);
+        }
     }
 
     #[test]

@@ -206,6 +206,7 @@ impl<'p> Project<'p> {
             Ok::<_, String>(())
         });
         try_join_all(opened).await?;
+        stage.record().course.runs_closed_copy = self.plan.is_closed;
         let up = self.compose(&created.model, &["up", "--detach", "--no-recreate", "--no-build"]);
         let late = "the project did not start in five minutes: check its `depends_on`";
         let started = timeout(UP_WITHIN, up).await.unwrap_or_else(|_| Err(late.to_owned()));

@@ -22,6 +22,8 @@ const SILENT_COMMAND: &str = "the command sent no request for keys, leases or wa
                               endpoints in ETCD_ENDPOINTS";
 const SILENT_CONTAINERS: &str = "the containers sent no request to the lab's cluster: name their \
      etcd with --etcd-service, or give --leads or --write for a service that needs no etcd";
+const CLOSED_COPY: &str = "; the copy's networks are closed, so if a service downloads something \
+     at its start, give --allow-network, which also opens the way to your real systems";
 const STANDS_ALONE: &str = "The application never called the cluster, so only its probes judge \
      it, and only its instances had faults.";
 const STARVED: &str =
@@ -91,6 +93,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
     let charges = charges::of(record, findings, standard);
     let (outcome, reason) = weigh(record, standard, &judgement, &charges);
+    let reason = reason.map(|why| why + remedy_of_start(record));
     let Judgement { tally, slowest, downtimes, takeovers, failovers, writes, mut notes, .. } =
         judgement;
     let is_silent = |rule: &&Rule| {
@@ -178,6 +181,13 @@ fn weigh(
     } else {
         (Outcome::Passed, None)
     }
+}
+
+/// The end of the reason, if the closed networks may have kept the containers from starting.
+fn remedy_of_start(record: &Record) -> &'static str {
+    let course = &record.course;
+    let never_started = record.faults.is_empty() && !course.is_interrupted;
+    if course.runs_closed_copy && never_started { CLOSED_COPY } else { "" }
 }
 
 /// Returns a reason to call the run inconclusive if the lab itself may have broken the application.
@@ -355,6 +365,21 @@ mod tests {
             ),
             ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
         ]);
+    }
+
+    #[test]
+    fn closed_copy_that_does_not_start_names_the_option() {
+        let names_option = |change: fn(&mut Record)| {
+            let mut record = Record::default();
+            record.course.runs_closed_copy = true;
+            change(&mut record);
+            decide(&record, &Standard::default()).reason.unwrap().contains("--allow-network")
+        };
+        assert!(names_option(|_| {}), "the containers are silent");
+        assert!(names_option(|r| r.course.obstacle = Some("a container has exited".into())));
+        assert!(!names_option(|r| r.course.runs_closed_copy = false));
+        assert!(!names_option(|r| r.course.is_interrupted = true));
+        assert!(!names_option(|r| r.faults = busy().faults));
     }
 
     #[test]
