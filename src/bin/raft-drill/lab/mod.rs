@@ -118,12 +118,27 @@ enum Command {
     },
 }
 
-pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
-    // The application inherits the lab's variables, and a report quotes the command line.
+/// The application inherits the lab's variables, and a report quotes the command line.
+fn search_own_secrets() {
     for (name, value) in std::env::vars_os() {
         secrets::search_variable(&name.to_string_lossy(), &value.to_string_lossy());
     }
     secrets::search_text(&shell::own_words().join(" "));
+}
+
+/// Ends the process as clap does, but shows no secret of the argument that `error` quotes.
+pub fn exit_with(error: &clap::Error) -> ! {
+    search_own_secrets();
+    let complaint = error.to_string();
+    if !error.use_stderr() || secrets::redact(&complaint) == complaint {
+        error.exit();
+    }
+    output::progress(complaint.trim_end());
+    std::process::exit(USAGE.into())
+}
+
+pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
+    search_own_secrets();
     let refuse = |why: String| {
         output::progress(&format!("raft-drill: {why}"));
         ExitCode::from(USAGE)

@@ -1,7 +1,8 @@
 //! `lab run --compose`: the instances are the containers of a copy of the user's compose project.
 //!
 //! - `model` reads the project, and `plan` decides what becomes of it: `etcd` recognises the
-//!   members, `refusals` stops what could do harm, and `separation` makes the copy.
+//!   members, `refusals` stops what could do harm, `separation` makes the copy, and `confinement`
+//!   closes its networks. `mounts` looks into the host's files, and `credentials` finds secrets.
 //! - `preflight` checks docker and the images, `project` starts the copy, and `cleanup` removes it.
 //! - `containers` injects the faults, and runs the `hooks`. It follows each `inspection` by docker
 //!   in the `census`.
@@ -11,6 +12,7 @@ mod census;
 mod cleanup;
 mod confinement;
 mod containers;
+mod credentials;
 mod etcd;
 pub mod exec;
 mod gateway;
@@ -27,6 +29,7 @@ mod separation;
 use crate::lab::secrets::output;
 use crate::shared::runtime;
 use clap::Args;
+use credentials::{Scope, Variables};
 use mounts::SECTIONS;
 use plan::Wishes;
 use raft_node::cli::local_path;
@@ -79,11 +82,13 @@ pub struct Cluster {
 pub struct Checked {
     pub plan: Plan,
     directory: PathBuf,
+    /// The variables from which the copy takes its secrets and configs.
+    secret_variables: Variables,
 }
 
 impl Checked {
     pub fn project(&self) -> Project<'_> {
-        Project::new(&self.plan, &self.directory)
+        Project::new(&self.plan, &self.directory, &self.secret_variables)
     }
 }
 
@@ -102,6 +107,10 @@ impl ComposeArgs {
                 file.display().to_string()
             ));
         }
+        let directory = std::path::absolute(first).map_err(|why| why.to_string())?;
+        let directory = directory.with_file_name("");
+        let scope = Scope::of_project(&self.files, &directory);
+        scope.search();
         preflight::check_tools()?;
         cleanup::remove_abandoned();
         let exported = || std::env::var(IMAGE_VARIABLE).ok().filter(|image| !image.is_empty());
@@ -118,27 +127,31 @@ impl ComposeArgs {
             taken_subnets: preflight::taken_subnets()?,
         };
         let wanted: Vec<_> = self.services.iter().chain(&self.etcd_services).collect();
-        let plan =
-            |variables: &[_]| Plan::new(model::read(&self.files, &wanted, variables)?, &wishes);
+        let plan = |variables: &[_]| {
+            let model = model::read(&self.files, &wanted, variables)?;
+            credentials::search_model(&model);
+            Plan::new(model, &wishes)
+        };
         // Only a file without etcd may interpolate the lab's addresses.
         let gateway = plan::Gateway::of_lab(cluster.size);
         let endpoints: Vec<_> = (0..cluster.size).map(|member| gateway.endpoint(member)).collect();
         let balancer = format!("{LAB_HOST}:{BALANCER_PORT}");
         let addresses = [("ETCD_ENDPOINTS", endpoints.join(",")), ("ETCD_BALANCER", balancer)];
-        let plan = match plan(&addresses)? {
+        let mut plan = match plan(&addresses)? {
             first if first.has_lab_host() => first,
             _ => plan(&[])?,
         };
+        let secret_variables = scope.resolve_variables(&mut plan.model)?;
         preflight::check_images(&plan)?;
         let mounted = mounts::all_read_only_paths(&plan.model).filter(|_| !self.allow_mounts);
         let files = SECTIONS.into_iter().flat_map(|section| mounts::files(&plan.model, section));
         let examining = mounts::examine_all(mounted.chain(files).collect(), &plan.image);
         let examined = runtime::runtime().block_on(examining)?;
+        credentials::search_files(&plan.model, &examined);
         if !self.allow_mounts {
             refusals::check_mounts(&plan.model, &examined)?;
         }
         plan.notes.iter().for_each(|note| output::progress(note));
-        let directory = std::path::absolute(first).map_err(|why| why.to_string())?;
-        Ok(Some(Checked { plan, directory: directory.with_file_name("") }))
+        Ok(Some(Checked { plan, directory, secret_variables }))
     }
 }

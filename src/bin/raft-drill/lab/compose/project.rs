@@ -3,6 +3,7 @@
 use super::census::Census;
 use super::cleanup::{self, OWNER_LABEL, PROJECT_LABEL};
 use super::containers::{Containers, relay_command};
+use super::credentials::{self, Variables};
 use super::exec::Entrance;
 use super::gateway::Bridge;
 use super::inspection::Inspection;
@@ -39,6 +40,7 @@ pub struct Project<'p> {
     pub plan: &'p Plan,
     /// The folder of the first compose file, in which Compose finds `.env`.
     directory: &'p Path,
+    secret_variables: &'p Variables,
     pub name: String,
 }
 
@@ -81,8 +83,17 @@ pub struct Created {
 }
 
 impl<'p> Project<'p> {
-    pub(super) fn new(plan: &'p Plan, directory: &'p Path) -> Self {
-        Self { plan, directory, name: format!("raft-lab-{:08x}", rand::random::<u32>()) }
+    pub(super) fn new(
+        plan: &'p Plan,
+        directory: &'p Path,
+        secret_variables: &'p Variables,
+    ) -> Self {
+        Self {
+            plan,
+            directory,
+            secret_variables,
+            name: format!("raft-lab-{:08x}", rand::random::<u32>()),
+        }
     }
 
     /// The plan's model, with the project's labels and the `provisions`.
@@ -128,6 +139,7 @@ impl<'p> Project<'p> {
         let mut command = docker::compose()?;
         command.args(["--ansi=never", "--file=-", "--project-name", &self.name]);
         command.arg("--project-directory").arg(self.directory).args(args);
+        command.envs(self.secret_variables);
         command.stdin(file().map_err(|why| format!("cannot write the project's copy: {why}"))?);
         docker::run(command).await.map(drop)
     }
@@ -161,7 +173,9 @@ impl<'p> Project<'p> {
         let ours = format!("--filter=label={PROJECT_LABEL}={}", self.name);
         let list = ["ps", "--all", "--quiet", &ours, "--filter=label=com.docker.compose.oneoff"];
         let ids = docker::run(docker::command(&list)).await?;
-        let all = Inspection::of_all(&ids.lines().map(str::to_owned).collect::<Vec<_>>()).await?;
+        let ids: Vec<_> = ids.lines().map(str::to_owned).collect();
+        credentials::search_containers(&ids).await?;
+        let all = Inspection::of_all(&ids).await?;
         let (gateways, others): (Vec<_>, _) =
             all.into_iter().partition(|container| plan.is_gateway(&container.replica.service));
         if let Some(gateway) = gateways.first() {

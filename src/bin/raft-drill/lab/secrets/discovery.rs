@@ -85,7 +85,9 @@ fn of_setting<'w>(words: &[&'w str]) -> Option<&'w str> {
     // In commands and scripts, a plain `key` is usually a key of the store.
     let is_plain_key = name.trim_matches(['-', ':', '=']) == "key";
     let is_value = !value.starts_with('-') && !SCHEMES.contains(&value);
-    (names_secret(name) && !is_plain_key && is_value).then_some(value)
+    // A message follows the name in `${PASSWORD:?message}`.
+    let is_setting = !is_plain_key && !name.contains("${");
+    (names_secret(name) && is_setting && is_value).then_some(value)
 }
 
 /// The password in an address that is no valid URL: one without a scheme, such as
@@ -131,6 +133,7 @@ mod tests {
             (r#"{"user": "u", "client_secret": "one"}"#, "one"),
             ("user: u\npassword: one\ntoken = two", "one two"),
             ("app --key leader --token-file /t --no-password --port 1 --token $T", ""),
+            ("${PASSWORD:?database needs one}", ""),
             ("http://db:80/a@b etcd:v3.5@sha256:00", ""),
         ] {
             assert_eq!(in_text(text).join(" "), expected, "{text}");
