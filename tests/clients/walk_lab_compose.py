@@ -6,9 +6,11 @@ raft-node must exist.
 
 import json
 import re
+import select
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 import textwrap
@@ -83,6 +85,9 @@ def docker_alone(folder):
     assert "--volume /var/run/docker.sock" in type_in(without_socket, folder, 2)
     assert failures(run(f"{typed} --scenario isolate", folder, 1)) == {"two-leaders"}
     assert "two-leaders" in (folder / "lab-report/report.html").read_text()
+    (folder / ".env").write_text("NODE_IMAGE=raft-node-test-absent\n")
+    (folder / "more.yml").write_text('services: {a: {image: "$NODE_IMAGE", pull_policy: never}}')
+    assert "raft-node-test-absent" in type_in(f"{typed} --compose more.yml", folder, 2)
     record(command)
 
 
@@ -92,6 +97,15 @@ def redis(folder):
     output = run(f"{command} --report {folder}", EXAMPLES / "redis", 1)
     assert "FAILED write-lost: instance 1, at fault 1, isolate instance 1" in output, output
     assert "never called the cluster" in output, output
+
+
+def skipped_fault(folder: Path) -> None:
+    """The service has no etcd, so the lab cannot cut it off from the cluster."""
+    app = {"command": ["python3", "-m", "http.server"]}
+    copy_of_election(folder, json.dumps({"services": {"app": app}}))
+    command = ELECTION.replace("--leads :8000/leader", "--compose more.yml --write true")
+    output = run(f"{command} --scenario kill-instance,cut-off", folder, 75)
+    assert "Void: the fault cut-off of --scenario was skipped" in output, output
 
 
 def own_members(folder):
@@ -212,6 +226,119 @@ def beside_the_original(folder):
         type_in(f"{compose} down --volumes --rmi local", folder, 0)
 
 
+# Before the service starts, it sends a datagram to the test's listener on each path to the host.
+CALLER = """
+import socket, sys
+own = socket.gethostbyname(socket.gethostname())
+for host in ["the-host", own.rsplit(".", 1)[0] + ".1"]:
+    try:
+        socket.socket(type=socket.SOCK_DGRAM).sendto(b"out", (host, int(sys.argv[1])))
+    except OSError:
+        pass
+"""
+
+
+def closed_networks(folder: Path) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as listener:
+        listener.bind(("", 0))
+        listener.setblocking(False)
+        script = f'python3 -c "$$CALLER" {listener.getsockname()[1]} && exec python3 /careful.py'
+        app = {"command": ["sh", "-c", script], "environment": {"CALLER": CALLER}}
+        app["extra_hosts"] = ["the-host:host-gateway"]
+        copy_of_election(folder, json.dumps({"services": {"app": app}}))
+        command = f"{ELECTION} --compose more.yml --scenario kill-instance"
+        run(command, folder, 0)
+        assert not select.select([listener], [], [], 0)[0], "a packet has left the copy"
+        run(f"{command} --allow-network", folder, 0)
+        assert [listener.recv(9), listener.recv(9)] == [b"out", b"out"]
+
+
+def failed_start(folder: Path) -> None:
+    copy_of_election(folder, 'services: {app: {command: ["false"], restart: "no"}}')
+    command = f"{ELECTION} --compose more.yml"
+    assert re.search("Void: .*give --allow-network", run(command, folder, 75))
+    assert "give --allow-network" not in run(f"{command} --allow-network", folder, 75)
+
+
+def mounted_socket(folder: Path) -> None:
+    copy_of_election(folder, 'services: {app: {volumes: ["./a,b:/run/db:ro"]}}')
+    (folder / "a,b/deep").mkdir(parents=True)
+    command = f"{ELECTION} --compose more.yml --scenario kill-instance"
+    run(command, folder, 0, PROGRAM="careful")
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(folder / "a,b/deep/.s.5432"))
+        assert 'a folder with the socket "deep/.s.5432"' in type_in(command, folder, 2)
+        run(f"{command} --allow-mounts", folder, 0, PROGRAM="careful")
+
+
+# Compose starts this project, but cannot read all of its own model again.
+UNUSUAL = r"""
+    include: [part/compose.yml]
+    services:
+      app:
+        ulimits: {core: 0}
+        memswap_limit: -1
+        depends_on: {debugger: {condition: service_started, required: false}}
+        environment: {TEXT: " a\n\tb: \n\n", NUMBER: "1e999"}
+        secrets: [included]
+        configs: [own]
+        pre_stop: [{command: [sh, -c, "echo $$HOOK >>/hooks/log"], environment: {HOOK: stop}}]
+        post_start: [{command: [sh, -c, "echo start >>/hooks/log"]}]
+        volumes: ["hooks:/hooks"]
+      worker: {image: unusual-app, command: [sleep, infinity], init: true, pull_policy: never}
+      debugger: {image: raft-node-test-absent, profiles: [debug]}
+    volumes: {hooks: {}}
+    configs: {own: {environment: OF_TOP}}
+"""
+CHECK_OF_UNUSUAL = r"""
+import os
+assert (os.environ["TEXT"], os.environ["NUMBER"]) == (" a\n\tb: \n\n", "1e999")
+assert open("/run/secrets/included").read() == "of-the-$part"
+assert open("/own").read() == "of-the-$top"
+assert open("/hooks/log").read().split() == ["start", "start", "stop", "start"]
+"""
+
+
+def unusual_project(folder: Path) -> None:
+    copy_of_election(folder, UNUSUAL)
+    (folder / "part").mkdir()
+    (folder / ".env").write_text("OF_TOP='of-the-$top'")
+    (folder / "part/compose.yml").write_text("secrets: {included: {environment: OF_PART}}")
+    (folder / "part/.env").write_text("OF_PART='of-the-$part'")
+    verify = shlex.quote(f"python3 -c {shlex.quote(CHECK_OF_UNUSUAL)}")
+    command = f"{ELECTION} --compose more.yml --scenario stop-instance --verify {verify}"
+    output = run(command, folder, 0, PROGRAM="careful", COMPOSE_PROJECT_NAME="unusual")
+    assert "--verify passed" in output, output
+
+
+TALKATIVE = """
+    services:
+      app:
+        env_file: .env
+        secrets: [key]
+        command:
+          - sh
+          - -c
+          - while sleep 1; do echo "told $$DB_PASSWORD $$(cat /run/secrets/key)"; done &
+            exec python3 /careless.py >/dev/null 2>&1
+    secrets: {key: {file: key}}
+"""
+
+
+def secrets_and_shared_variables(folder: Path) -> None:
+    copy_of_election(folder, TALKATIVE)
+    (folder / ".env").write_text("DB_PASSWORD='<leak>\"1'\nETCD_ADVERTISE_CLIENT_URLS=http://etcd\n")
+    (folder / "key").write_text("leak-2\n")
+    command = ELECTION.replace(":8000", "http://me:leak-3@localhost:8000")
+    output = run(f"{command} --compose more.yml --scenario cut-off", folder, 1)
+    assert "replaces etcd:2379" in output, output
+    for text in [output, *(file.read_text() for file in (folder / "lab-report").iterdir())]:
+        assert "told [redacted] [redacted]" in text and "leak" not in text, text
+    (folder / ".env").write_text('DB_PASSWORD="leak-4\n')
+    assert "leak" not in type_in(command, folder, 2)
+    assert "leak" not in type_in(command.replace("localhost", "[localhost"), folder, 2)
+
+
 def start_until(command, folder, part):
     """Starts a lab, and returns it with its project once it has printed `part`."""
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
@@ -272,4 +399,5 @@ for alone in [bad_input, interruptions, busy_health_check, own_members, patroni,
     in_own_folder(alone)
 with ThreadPoolExecutor(3) as pool:
     walks = [careful_service, readme, exiting_service, lost_container, redis, beside_the_original]
-    list(pool.map(in_own_folder, [*walks, refused_freezer]))
+    walks += [refused_freezer, closed_networks, failed_start, mounted_socket, unusual_project]
+    list(pool.map(in_own_folder, [*walks, skipped_fault, secrets_and_shared_variables]))
