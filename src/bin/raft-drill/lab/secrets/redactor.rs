@@ -80,7 +80,9 @@ fn end_of(secret: &[u8], text: &[u8], start: usize) -> Option<usize> {
         secret.iter().all(u8::is_ascii_alphabetic) || secret.iter().all(u8::is_ascii_digit);
     let is_word = secret.len() < DISTINCT_BYTES || is_plain && secret.len() <= WORD_BYTES_MAX;
     let neighbours = [text[..start].last(), text.get(end)];
-    let is_inside_word = neighbours.into_iter().flatten().any(u8::is_ascii_alphanumeric);
+    // A hyphen joins a word, so that the options in a report's commands stay usable.
+    let joins = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-';
+    let is_inside_word = neighbours.into_iter().flatten().any(joins);
     ((common == secret.len() || is_cut) && !(is_word && is_inside_word)).then_some(end)
 }
 
@@ -176,6 +178,7 @@ mod tests {
         check(&[
             (&["", "1", "no", "2379", "True"], "1 node:2379 True", "1 node:2379 True"),
             (&["leader"], "two-leaders, password leader", "two-leaders, password #"),
+            (&["compose"], "--compose a-compose.yml =compose", "--compose a-compose.yml =#"),
             (&["ab12"], "ab12 ffab12", "# ffab12"),
             (&["123456"], "123456 91234567", "# 91234567"),
         ]);
