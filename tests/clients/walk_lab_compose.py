@@ -230,9 +230,12 @@ def beside_the_original(folder):
 CALLER = """
 import socket, sys
 own = socket.gethostbyname(socket.gethostname())
-for host in ["the-host", own.rsplit(".", 1)[0] + ".1"]:
+for host in ["the-host", own.rsplit(".", 1)[0] + ".1", "255.255.255.255", "224.0.0.1"]:
+    caller = socket.socket(type=socket.SOCK_DGRAM)
+    caller.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+    caller.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
     try:
-        socket.socket(type=socket.SOCK_DGRAM).sendto(b"out", (host, int(sys.argv[1])))
+        caller.sendto(b"out", (host, int(sys.argv[1])))
     except OSError:
         pass
 """

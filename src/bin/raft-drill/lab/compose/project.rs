@@ -28,6 +28,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
+const HOST_RELAY_OPTIONS: [&str; 4] =
+    ["--network=host", "--userns=host", "--user=0", "--cap-add=NET_ADMIN"];
+const NO_HOST_RELAY: &str = "the lab cannot close the copy's networks. That needs an image of this \
+    release, and a container with --network=host. To run with open networks, give --allow-network";
+
 /// Where the containers find the lab's certificates.
 const SHARED_FOLDER: &str = "/raft-lab";
 const SHARED_VOLUME: &str = "raft-lab";
@@ -158,6 +163,17 @@ impl<'p> Project<'p> {
         Ok(())
     }
 
+    /// Keeps the copy's broadcasts from the host, to which each bridge is an interface. `ours` is
+    /// docker's filter for the project.
+    async fn close_bridges(&self, ours: &str) -> Result<(), String> {
+        let networks = docker::run(docker::command(&["network", "ls", "--quiet", ours])).await?;
+        let command = relay_command(&self.name, &self.plan.image, &HOST_RELAY_OPTIONS);
+        let (host, _) = Tunnel::open(command).await?;
+        // Docker names a bridge after the short id of its network.
+        try_join_all(networks.lines().map(|id| host.close_bridge(format!("br-{id}")))).await?;
+        Ok(())
+    }
+
     /// Builds the images, and creates the containers. `variables` are the lab's, with the
     /// addresses of its own gateway. `limit` is the recovery timeout.
     pub async fn create(
@@ -171,6 +187,9 @@ impl<'p> Project<'p> {
         let model = self.model(&provisions);
         self.compose(&model, &["up", "--no-start"]).await?;
         let ours = format!("--filter=label={PROJECT_LABEL}={}", self.name);
+        if plan.is_closed {
+            self.close_bridges(&ours).await.map_err(|why| format!("{NO_HOST_RELAY} ({why})"))?;
+        }
         let list = ["ps", "--all", "--quiet", &ours, "--filter=label=com.docker.compose.oneoff"];
         let ids = docker::run(docker::command(&list)).await?;
         let ids: Vec<_> = ids.lines().map(str::to_owned).collect();

@@ -1,12 +1,14 @@
-//! Makes the interfaces of a network namespace lose all packets, as if their cables were pulled.
+//! Makes the interfaces of a network namespace lose packets.
 //!
-//! An isolated interface has another hardware address, so the kernel discards the frames that
-//! arrive. It also has ARP off, so the kernel addresses each outgoing frame to the interface
-//! itself. Addresses, routes and names stay, and the kernel needs no packet filter (ADR 55).
+//! An isolated interface loses all packets, as if its cable were pulled. It has another hardware
+//! address, so the kernel discards the frames that arrive. It also has ARP off, so the kernel
+//! addresses each outgoing frame to the interface itself. Addresses, routes and names stay, and the
+//! kernel needs no packet filter (ADR 55).
 
 use std::path::Path;
 use std::{fs, io};
 
+const INTERFACES: &str = "/sys/class/net";
 /// `IFF_NOARP` of `netdevice(7)`.
 const NO_ARP: u32 = 0x80;
 /// `ARPHRD_ETHER`.
@@ -14,9 +16,16 @@ const ETHERNET: &str = "1";
 /// The bit of the first byte in which the two hardware addresses of an interface differ.
 const ISOLATION_BIT: u8 = 0x80;
 
+// The kinds of attributes, from the kernel's headers.
+const IFLA_ADDRESS: u16 = 1;
+const IFLA_AF_SPEC: u16 = 26;
+const AF_INET: u16 = 2;
+const IFLA_INET_CONF: u16 = 1;
+const IPV4_DEVCONF_RP_FILTER: u16 = 8;
+
 /// Isolates all Ethernet interfaces, or undoes that. Needs `CAP_NET_ADMIN`.
 pub fn set_isolated(is_isolated: bool) -> io::Result<()> {
-    for entry in fs::read_dir("/sys/class/net")? {
+    for entry in fs::read_dir(INTERFACES)? {
         let folder = entry?.path();
         if !attribute(&folder, "type").is_ok_and(|kind| kind == ETHERNET) {
             continue;
@@ -31,41 +40,65 @@ pub fn set_isolated(is_isolated: bool) -> io::Result<()> {
         let bytes = bytes.collect::<Result<Vec<u8>, _>>().map_err(io::Error::other)?;
         let mut address: [u8; 6] = bytes[..].try_into().map_err(io::Error::other)?;
         address[0] ^= ISOLATION_BIT;
-        let index = attribute(&folder, "ifindex")?.parse().map_err(io::Error::other)?;
-        set_link(index, address, if is_isolated { NO_ARP } else { 0 })?;
+        let no_arp = if is_isolated { NO_ARP } else { 0 };
+        set_link(
+            &folder,
+            Flags { values: no_arp, mask: NO_ARP },
+            &encoded(IFLA_ADDRESS, &address),
+        )?;
     }
     Ok(())
+}
+
+/// Keeps the broadcasts and multicasts on the bridge `name` from the programs of this host. The
+/// bridge has no address, so the filter for reverse paths drops every packet that the host would
+/// receive there. Needs `CAP_NET_ADMIN`.
+pub fn close_bridge(name: &str) -> io::Result<()> {
+    let filter = encoded(IPV4_DEVCONF_RP_FILTER, &1_u32.to_ne_bytes());
+    let of_ipv4 = encoded(AF_INET, &encoded(IFLA_INET_CONF, &filter));
+    set_link(&Path::new(INTERFACES).join(name), Flags::default(), &encoded(IFLA_AF_SPEC, &of_ipv4))
+}
+
+/// A change of the flags in `mask`.
+#[derive(Clone, Copy, Default)]
+struct Flags {
+    values: u32,
+    mask: u32,
+}
+
+/// An attribute of a netlink message, padded to a multiple of four bytes.
+fn encoded(kind: u16, content: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(4 + content.len()).expect("the attributes are short");
+    let mut attribute = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), content].concat();
+    attribute.resize(attribute.len().next_multiple_of(4), 0);
+    attribute
 }
 
 fn attribute(interface: &Path, name: &str) -> io::Result<String> {
     Ok(fs::read_to_string(interface.join(name))?.trim().to_owned())
 }
 
-/// Sets the hardware `address` of an interface, and its flag [`NO_ARP`] as in `flags`. See
-/// `rtnetlink(7)`.
+/// Sets `flags` and `attributes` of the interface with this folder. See `rtnetlink(7)`.
 #[cfg(target_os = "linux")]
-fn set_link(index: u32, address: [u8; 6], flags: u32) -> io::Result<()> {
+fn set_link(interface: &Path, flags: Flags, attributes: &[u8]) -> io::Result<()> {
     use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
-    const REQUEST_BYTES: u32 = 44;
+    const HEAD_BYTES: usize = 32;
     const RTM_SETLINK: u16 = 19;
     const NLM_F_REQUEST_AND_ACK: u16 = 5;
-    const ATTRIBUTE_BYTES: u16 = 10;
-    const IFLA_ADDRESS: u16 = 1;
 
-    let (sequence_and_port, any_family_and_type, padding) = ([0; 8], [0; 4], [0; 2]);
+    let index: u32 = attribute(interface, "ifindex")?.parse().map_err(io::Error::other)?;
+    let length = u32::try_from(HEAD_BYTES + attributes.len()).map_err(io::Error::other)?;
+    let (sequence_and_port, any_family_and_type) = ([0; 8], [0; 4]);
     let request = [
-        &REQUEST_BYTES.to_ne_bytes()[..],
+        &length.to_ne_bytes()[..],
         &RTM_SETLINK.to_ne_bytes(),
         &NLM_F_REQUEST_AND_ACK.to_ne_bytes(),
         &sequence_and_port,
         &any_family_and_type,
         &index.to_ne_bytes(),
-        &flags.to_ne_bytes(),
-        &NO_ARP.to_ne_bytes(),
-        &ATTRIBUTE_BYTES.to_ne_bytes(),
-        &IFLA_ADDRESS.to_ne_bytes(),
-        &address,
-        &padding,
+        &flags.values.to_ne_bytes(),
+        &flags.mask.to_ne_bytes(),
+        attributes,
     ];
     let kernel =
         net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
@@ -81,6 +114,6 @@ fn set_link(index: u32, address: [u8; 6], flags: u32) -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn set_link(_: u32, _: [u8; 6], _: u32) -> io::Result<()> {
+fn set_link(_: &Path, _: Flags, _: &[u8]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }

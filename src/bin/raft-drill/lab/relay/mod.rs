@@ -96,6 +96,7 @@ async fn obey(order: Order, listeners: &Listeners) -> io::Result<Option<TcpStrea
         Order::Dial { host, port } => TcpStream::connect((host, port)).await.map(Some),
         Order::Isolate => interfaces::set_isolated(true).map(|()| None),
         Order::Rejoin => interfaces::set_isolated(false).map(|()| None),
+        Order::CloseBridge { name } => interfaces::close_bridge(&name).map(|()| None),
         Order::Freeze(tree) => tree.freeze().map(|()| None),
         Order::Thaw(tree) => tree.thaw().map(|()| None),
     }

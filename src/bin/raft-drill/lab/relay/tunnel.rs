@@ -38,6 +38,9 @@ pub enum Order {
     },
     Isolate,
     Rejoin,
+    CloseBridge {
+        name: String,
+    },
     Freeze(Tree),
     Thaw(Tree),
 }
@@ -121,6 +124,11 @@ impl Tunnel {
     /// Cuts the relay's network off from all others. Connections within that network go on.
     pub async fn isolate(&self) -> Result<(), String> {
         self.ask(&Order::Isolate).await.map(drop)
+    }
+
+    /// Keeps the broadcasts on the bridge `name` from the relay's host.
+    pub async fn close_bridge(&self, name: String) -> Result<(), String> {
+        self.ask(&Order::CloseBridge { name }).await.map(drop)
     }
 
     /// Undoes [`isolate`](Self::isolate).
