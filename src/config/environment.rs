@@ -19,6 +19,36 @@ const LOG: &str = "RAFT_LOG";
 const RUST_LOG: &str = "RUST_LOG";
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
+/// A protection that a user can ask for. If the user asks by a variable that the member ignores,
+/// the member must not serve without the protection.
+struct Protection {
+    /// Each of these variables puts the protection in force.
+    variables: &'static [&'static str],
+    /// The variables that ask for it in etcd, or in Bitnami's image.
+    of_etcd: &'static [&'static str],
+}
+
+const PROTECTIONS: [Protection; 6] = [
+    Protection {
+        variables: &["RAFT_ROOT_PASSWORD", "RAFT_ROOT_PASSWORD_FILE"],
+        of_etcd: &["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"],
+    },
+    Protection {
+        variables: &["RAFT_TLS_CERT_FILE", "RAFT_TLS_SELF_SIGNED"],
+        of_etcd: &["ETCD_CERT_FILE", "ETCD_AUTO_TLS"],
+    },
+    Protection {
+        variables: &["RAFT_TLS_CA_FILE"],
+        of_etcd: &["ETCD_TRUSTED_CA_FILE", "ETCD_CLIENT_CERT_AUTH"],
+    },
+    Protection {
+        variables: &["RAFT_PEER_TLS_CERT_FILE", "RAFT_PEER_TLS_SELF_SIGNED"],
+        of_etcd: &["ETCD_PEER_CERT_FILE", "ETCD_PEER_AUTO_TLS"],
+    },
+    Protection { variables: &["RAFT_PEER_SECRET_FILE"], of_etcd: &[] },
+    Protection { variables: &["RAFT_ARCHIVE_KEY_FILE"], of_etcd: &[] },
+];
+
 /// This program's variables in the environment.
 #[derive(Default)]
 pub(super) struct Environment {
@@ -55,6 +85,7 @@ impl Environment {
                 found.warnings.push(format!("{name:?} is ignored: did you mean {meant}?"));
             }
         }
+        found.refuse_ignored_protections(&pairs);
         if !of_etcd.is_empty() {
             // Log only the names, because the values may include ETCD_ROOT_PASSWORD.
             found.warnings.push(format!(
@@ -67,6 +98,34 @@ impl Environment {
             found.add_rust_log(&raw.to_string_lossy());
         }
         found
+    }
+
+    /// Records a fault for each ignored variable that asks for a protection which is not in force.
+    fn refuse_ignored_protections(&mut self, pairs: &BTreeMap<String, OsString>) {
+        for Protection { variables, of_etcd } in PROTECTIONS {
+            if variables.iter().any(|name| self.set.contains_key(name)) {
+                continue;
+            }
+            for (name, value) in pairs.iter().filter(|(name, _)| known(name).is_none()) {
+                let (normal, value) = (normal_name(name), value.to_string_lossy());
+                let is_off = bare(&value).is_empty() || value::switch(bare(&value)) == Ok(false);
+                let remedy = if of_etcd.contains(&name.as_str()) {
+                    format!("set {} instead, or run `raft-node etcd`", variables.join(" or "))
+                } else if variables.contains(&normal.as_str()) && !name.starts_with(PREFIX) {
+                    format!("spell it {normal}")
+                } else {
+                    continue;
+                };
+                if !is_off {
+                    let expected = format!(
+                        "no such variable, because the member would ignore it and serve without \
+                         that protection: {remedy}"
+                    );
+                    // Show no value, because it may be a password.
+                    self.faults.push(Fault::new(&name.escape_debug().to_string(), "…", expected));
+                }
+            }
+        }
     }
 
     fn add(&mut self, variable: &Variable, raw: &str) {

@@ -53,9 +53,9 @@ async fn json_log_has_only_json_lines() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ignored_etcd_variables_are_named_in_the_log() {
-    let options = Options::single().env("ETCD_ROOT_PASSWORD", "hunter2").env("ETCDCTL_API", "3");
+    let options = Options::single().env("ETCD_AUTH_TOKEN", "hunter2").env("ETCDCTL_API", "3");
     let mut cluster = Cluster::start(options).await;
-    cluster.member(1).logged("WARN etcd's settings are ignored: ETCD_ROOT_PASSWORD.").await;
+    cluster.member(1).logged("WARN etcd's settings are ignored: ETCD_AUTH_TOKEN.").await;
     assert!(!cluster.member(1).log().contains("hunter2"));
 }
 

@@ -171,7 +171,8 @@ fn warning_about_ignored_etcd_variables_omits_their_values() {
         ("ETCD_DEBUG", ""),
     ];
     assert_eq!(config(&others), config(&[]));
-    let settings = [("ETCD_NAME", "etcd1"), ("ETCD_ROOT_PASSWORD", "hunter2")];
+    let settings =
+        [("ETCD_NAME", "etcd1"), ("ETCD_ROOT_PASSWORD", "hunter2"), ("RAFT_ROOT_PASSWORD", "p")];
     let line = only_warning(&[&others[..], &settings].concat());
     assert!(line.contains("ignored: ETCD_NAME, ETCD_ROOT_PASSWORD. "), "{line}");
     assert!(!line.contains("hunter2") && !line.contains("etcd1"), "{line}");
@@ -207,4 +208,22 @@ fn warning_for_an_unreachable_peer_port_suggests_a_listen_address() {
     assert!(line.ends_with("RAFT_PEER_LISTEN=127.0.0.1:7001"), "{line}");
     let mapped = config(&[("RAFT_PEERS", "1=host:7001"), ("RAFT_PEER_LISTEN", ":5001")]);
     assert_eq!(mapped.warnings, [""; 0]);
+}
+
+#[test]
+fn ignored_variable_that_asks_for_a_protection_is_refused() {
+    for (name, remedy) in [
+        ("ETCD_ROOT_PASSWORD", "set RAFT_ROOT_PASSWORD or"),
+        ("ETCD_CERT_FILE", "set RAFT_TLS_CERT_FILE or"),
+        ("ETCD_CLIENT_CERT_AUTH", "set RAFT_TLS_CA_FILE instead"),
+        ("ETCD_PEER_CERT_FILE", "set RAFT_PEER_TLS_CERT_FILE or"),
+        ("raft_root_password", "spell it RAFT_ROOT_PASSWORD"),
+        ("\u{feff}RAFT_ROOT_PASSWORD", "spell it RAFT_ROOT_PASSWORD"),
+        (" RAFT_PEER_SECRET_FILE", "spell it RAFT_PEER_SECRET_FILE"),
+    ] {
+        let faults = Config::from_pairs([(name, "hunter2")]).expect_err(name).to_string();
+        assert!(faults.contains(remedy) && !faults.contains("hunter2"), "{faults}");
+    }
+    assert!(only_warning(&[("ETCD_CLIENT_CERT_AUTH", "false")]).contains("are ignored"));
+    assert!(only_warning(&[TLS[0], TLS[1], ("ETCD_CERT_FILE", "/c")]).contains("are ignored"));
 }
