@@ -143,7 +143,8 @@ podDisruptionBudget:
 # Keeps the peer port for the members. Needs a network plugin that enforces policies.
 networkPolicy:
   enabled: true
-  # Who may reach the client port, as in a policy's `from`. Empty: all.
+  # Who may reach the client port, as in a policy's `from`. Empty: the pods of the release's
+  # namespace, or everyone if clients need a password or a certificate.
   clients: []
 
 # Further variables of the members, such as {RAFT_AUTO_COMPACTION_RETENTION: 1h}.

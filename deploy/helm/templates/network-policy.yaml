@@ -1,6 +1,8 @@
 {{- include "raft-node.resolve" . }}
 {{- if .Settings.networkPolicy.enabled }}
-# Without TLS, any caller of the peer port could join the cluster.
+{{- $hasCredentials := or (include "raft-node.authSecret" .)
+  (eq .Settings.tls.client.clientAuth "required") }}
+# Only members reach the peer port, because without TLS any caller could disturb the cluster.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -27,6 +29,11 @@ spec:
         - podSelector:
             matchLabels: {{- include "raft-node.release" $ | nindent 14 }}
         {{- toYaml . | nindent 8 }}
+      {{- else }}
+      {{- if not (or $hasCredentials .Settings.isDropIn) }}
+      # Clients need no credentials, so only pods of this namespace are admitted.
+      from: [{podSelector: {}}]
+      {{- end }}
       {{- end }}
     {{- range .Settings.passed.ingress }}
     - {{ toJson . }}

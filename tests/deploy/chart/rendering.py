@@ -293,6 +293,25 @@ def tmp_is_mounted_once():
         assert sum(one["mountPath"].startswith("/tmp") for one in mounts) == 1
 
 
+def open_client_port_admits_only_the_namespace():
+    def sources(values):
+        policy = Release(CHART, values).objects.items()
+        [spec] = [one["spec"] for name, one in policy if name.startswith("NetworkPolicy/")]
+        return spec["ingress"][2].get("from")
+
+    namespace, other = [{"podSelector": {}}], {"namespaceSelector": {}}
+    for values, expected in [
+        ("{}", namespace),
+        ("tls: {client: {existingSecret: tls, clientAuth: optional}}", namespace),
+        ("tls: {client: {existingSecret: tls, clientAuth: required}}", None),
+        ("auth: {rootPassword: secret}", None),
+        ("auth: {existingSecret: mine}", None),
+        (f"{{raftNodeImage: '{IMAGE}', auth: {{rbac: {{create: false}}}}}}", None),
+    ]:
+        assert sources(values) == expected, values
+    assert sources(f"networkPolicy: {{clients: [{other}]}}")[1:] == [other]
+
+
 def restore_bump_is_auto_or_a_number():
     def values(bump):
         return f"restore: {{url: /archive, revision: 5, {bump}}}"
@@ -319,6 +338,7 @@ for test in (
     globals_count,
     scaling_changes_no_pod_and_no_immutable_object,
     tmp_is_mounted_once,
+    open_client_port_admits_only_the_namespace,
     restore_bump_is_auto_or_a_number,
 ):
     test()
