@@ -60,6 +60,7 @@ x-environment: &environment
   # For a restore into empty volumes (docs/backup.md).
   RAFT_RESTORE: ${RESTORE:-}
   RAFT_RESTORE_BUMP_REVISION: ${RESTORE_BUMP:-}
+  RAFT_RESTORE_SKIP_HASH_CHECK: ${RESTORE_SKIP_HASH_CHECK:-}
 
 # An id is never used twice. A machine whose member was removed or replaced returns under a new id
 # and with an empty volume: its NODE<n>_ID, and NODE<n>_REPLACES if it takes the place of a dead

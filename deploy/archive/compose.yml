@@ -3,7 +3,6 @@
 x-archive: &archive
   environment:
     RAFT_ARCHIVE_URL: /archive
-    RAFT_RESTORE_BUMP_REVISION: ${RESTORE_BUMP:-auto}
   volumes: ["archive:/archive"]
 
 services:

@@ -89,8 +89,7 @@ fn second_restore_from_an_archive_raises_the_revision_further_than_the_first() {
     let first = history(1, [1, 100], [0, 60]);
     assert_eq!(bump(std::slice::from_ref(&first), 50, Duration::ZERO), Some(1_000_000_000));
     let hours_into_2026 = |hours: u64| Duration::from_hours(490_896 + hours);
-    let bumps = [2, 3].map(|hours| bump(std::slice::from_ref(&first), 50, hours_into_2026(hours)));
-    assert_eq!(bumps, [None, Some(1_000_000_000)], "a fixed bump must not exceed `auto`");
+    assert_eq!(bump(std::slice::from_ref(&first), 50, hours_into_2026(3)), None, "`auto` does");
     let second = history(2, [1_000_000_050, 1_000_000_060], [61, 70]);
     assert_eq!(bump(&[first, second], 50, Duration::ZERO), Some(2_000_000_000));
 }

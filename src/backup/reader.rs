@@ -102,6 +102,13 @@ pub enum Error {
         /// The length of the file.
         bytes: u64,
     },
+    /// The file is a database without a hash.
+    #[error(
+        "the file has no SHA-256, so damage to its values cannot be detected, and it may lack the \
+         last writes of an etcd that did not stop cleanly. Use a file from `etcdctl snapshot \
+         save`. To restore this file all the same, set RAFT_RESTORE_SKIP_HASH_CHECK=true"
+    )]
+    Unverifiable,
     /// The hash does not match the content.
     #[error("the file is damaged: its trailing SHA-256 does not match its content")]
     HashDiffers,

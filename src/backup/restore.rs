@@ -74,6 +74,21 @@ impl Backup {
         Ok(Self { revision, keys, deleted: Some(deleted), leases, hash, auth })
     }
 
+    /// Like [`read`](Self::read), but refuses a file without a hash unless `skips_hash_check`,
+    /// because a changed byte in such a file would be served as a value.
+    pub(crate) fn read_checked<S: Source + ?Sized>(
+        source: &S,
+        skips_hash_check: bool,
+    ) -> Result<Self, Error> {
+        // Read first, so that a file of another kind gets its own message.
+        let backup = Self::read(source)?;
+        if skips_hash_check || reader::has_hash(source) {
+            Ok(backup)
+        } else {
+            Err(Error::Unverifiable)
+        }
+    }
+
     /// Adds `revisions` to the last revision, like `etcdutl snapshot restore --bump-revision` with
     /// `--mark-compacted`. Keys keep their revisions.
     pub(crate) fn bump(self, revisions: u64) -> Result<Self, Error> {

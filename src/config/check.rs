@@ -53,6 +53,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let restore = reader.raw("RAFT_RESTORE").map(PathBuf::from);
     let restore_bump_is_auto = reader.raw(BUMP).is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
     let restore_bump_revision = if restore_bump_is_auto { Some(0) } else { bump_revision(reader) };
+    let skips_hash_check = reader.get("RAFT_RESTORE_SKIP_HASH_CHECK", value::switch);
     let (etcd_data_dir, etcd_wal_dir) = etcd_directories(reader);
     let bootstrap = recovery::bootstrap(reader);
     let is_bootstrap_shared = reader.get("RAFT_BOOTSTRAP_SHARED", value::switch);
@@ -93,6 +94,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
         restore,
         restore_bump_revision: restore_bump_revision?,
         restore_bump_is_auto,
+        skips_hash_check: skips_hash_check?,
         etcd_data_dir,
         etcd_wal_dir,
         force_new_cluster,

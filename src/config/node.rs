@@ -102,6 +102,8 @@ pub struct NodeConfig {
     pub(crate) restore_bump_revision: u64,
     /// `RAFT_RESTORE_BUMP_REVISION=auto`: the initial members derive the bump from their clocks.
     pub(crate) restore_bump_is_auto: bool,
+    /// `RAFT_RESTORE_SKIP_HASH_CHECK`.
+    pub(crate) skips_hash_check: bool,
     pub(crate) etcd_data_dir: Option<PathBuf>,
     pub(crate) etcd_wal_dir: Option<PathBuf>,
     pub(crate) force_new_cluster: Option<ForceNewCluster>,

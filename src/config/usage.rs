@@ -23,7 +23,7 @@ Usual variables; without any, the member runs alone on localhost:2379:
   RAFT_CLIENT_LISTEN=0.0.0.0:2379        opens the client port to other hosts
   RAFT_DATA_DIR=/var/lib/raft-node       the directory for the data
   RAFT_CLUSTER_TOKEN=production          keeps clusters apart
-  RAFT_RESTORE=backup.db                 starts from a backup; with RAFT_RESTORE_BUMP_REVISION";
+  RAFT_RESTORE=backup.db                 starts a new cluster from a backup";
 
 /// The help's headings, each with the name prefixes of its variables. The longest prefix wins.
 const GROUPS: [(&str, &[&str]); 10] = [

@@ -55,7 +55,7 @@ const fn path_or_url(name: &'static str, default: &'static str, meaning: &'stati
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 104] = [
+pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -176,9 +176,14 @@ pub static VARIABLES: [Variable; 104] = [
     ),
     fixed(
         "RAFT_RESTORE_BUMP_REVISION",
-        "0",
-        "with RAFT_RESTORE: `auto` continues above every earlier revision, and a number is added \
-         to the backup's revision; all earlier revisions then count as compacted",
+        "auto",
+        "in a restore, `auto` continues above every earlier revision, and a number is added to \
+         the backup's revision; with `0`, revisions go back as in etcd",
+    ),
+    fixed(
+        "RAFT_RESTORE_SKIP_HASH_CHECK",
+        "false",
+        "whether a database file without a hash is restored, such as etcd's `member/snap/db`",
     ),
     path(
         "RAFT_ETCD_DATA_DIR",

@@ -74,7 +74,8 @@ pub struct Config {
     pub bootstrap: BootstrapPolicy,
     /// The backup from which a new cluster is restored (`RAFT_RESTORE`).
     pub restore: Option<PathBuf>,
-    /// The number added to the backup's revision (`RAFT_RESTORE_BUMP_REVISION`).
+    /// The number added to the backup's revision (`RAFT_RESTORE_BUMP_REVISION`). Zero stands for
+    /// `auto`.
     pub restore_bump_revision: u64,
     /// etcd's data directory (`RAFT_ETCD_DATA_DIR`). Its data are imported only once.
     pub etcd_data_dir: Option<PathBuf>,
@@ -228,7 +229,8 @@ impl NodeConfig {
             role: Role::voter(config.preferred_leader),
             pod: None,
             is_bootstrap_shared: false,
-            restore_bump_is_auto: false,
+            restore_bump_is_auto: config.restore_bump_revision == 0,
+            skips_hash_check: false,
             more_peer_listen: Vec::new(),
             client_sockets: Sockets::NONE,
             has_gateway: true,
@@ -254,7 +256,8 @@ impl NodeConfig {
             ("RAFT_LEADER_PRIORITY", self.role.priority != kept.role.priority),
             ("RAFT_POD_VOLUME", self.pod.is_some()),
             ("RAFT_BOOTSTRAP_SHARED", self.is_bootstrap_shared),
-            ("RAFT_RESTORE_BUMP_REVISION", self.restore_bump_is_auto),
+            ("RAFT_RESTORE_BUMP_REVISION", self.restore_bump_is_auto != kept.restore_bump_is_auto),
+            ("RAFT_RESTORE_SKIP_HASH_CHECK", self.skips_hash_check),
             ("RAFT_PEER_LISTEN", !self.more_peer_listen.is_empty()),
             ("RAFT_CLIENT_LISTEN or _ADVERTISE", self.client_sockets != kept.client_sockets),
             ("RAFT_GATEWAY", !self.has_gateway),

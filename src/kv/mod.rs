@@ -98,7 +98,7 @@ pub use read::hash::{HashCheckScan, HashScan, StoreHash};
 pub use read::live_scan::LiveScan;
 pub use read::range::RangeScan;
 pub use read::txn_scan::TxnScan;
-pub(crate) use snapshot::bump::{is_ahead_of_clock, raised_revision};
+pub(crate) use snapshot::bump::{is_ahead_of_clock, raised_revision, reverted_revision};
 pub use snapshot::error::SnapshotError;
 pub(crate) use snapshot::foreign::{ForeignVersions, Placeholder};
 pub use snapshot::live::{LiveKeys, LiveSnapshot};

@@ -52,9 +52,6 @@ async fn restore_with_a_revision_bump_raises_the_revision_and_changes_the_cluste
         let options = Options::single().env("RAFT_RESTORE", SAVED);
         let options = options.env("RAFT_RESTORE_BUMP_REVISION", bump.to_string());
         let mut cluster = Cluster::start(options).await;
-        if bump == 0 {
-            cluster.member(1).logged("revisions continue from the backup's").await;
-        }
         // The restored data and the bump persist, so a restart needs neither variable.
         cluster.kill(1);
         cluster.member(1).unset("RAFT_RESTORE");

@@ -148,16 +148,12 @@ pub(crate) fn overlapping(catalogs: &[Catalog], catalog: &Catalog) -> Vec<Histor
 /// The amount by which a restore raises `revision`, so that the result exceeds every revision that
 /// clients have seen in any archived history.
 ///
-/// Returns `None` if the caller should use the bump mode `auto`, which derives the revision from
-/// the clock. That is the case if the fixed amount would give a higher revision than `auto`: a
-/// later restore with `auto` would then make the revision go backwards.
+/// Returns `None` if the default bump `auto` has that effect, which it derives from the clock.
 pub(crate) fn bump(catalogs: &[Catalog], revision: i64, now: Duration) -> Option<u64> {
     let highest = catalogs.iter().filter_map(Catalog::end).map(|label| label.end.revision).max();
     let highest = highest.unwrap_or(revision);
     let bump = (highest.abs_diff(revision) + BUMP_STEP / 2).next_multiple_of(BUMP_STEP);
-    let passes_clock = is_ahead_of_clock(revision.saturating_add_unsigned(bump), now)
-        && !is_ahead_of_clock(highest, now);
-    (!passes_clock).then_some(bump)
+    is_ahead_of_clock(highest, now).then_some(bump)
 }
 
 #[cfg(test)]

@@ -138,11 +138,11 @@ pub(super) async fn restore(
     );
     let url = listed.url.absolute();
     let url = format!("{url}?revision={revision}&history={history}&index={index}");
+    let bump = bump.map(|number| format!(", and with\n  RAFT_RESTORE_BUMP_REVISION={number}"));
     say(&format!(
-        "Start the members of a new cluster with the file in RAFT_RESTORE, and with\n  \
-         RAFT_RESTORE_BUMP_REVISION={}\nInstead of the file, they can read the archive:\n  \
-         RAFT_RESTORE='{}'",
-        bump.map_or_else(|| "auto".to_owned(), |number| number.to_string()),
+        "Start the members of a new cluster with the file in RAFT_RESTORE{}\nInstead of the file, \
+         they can read the archive:\n  RAFT_RESTORE='{}'",
+        bump.as_deref().unwrap_or("."),
         url.replace('\'', r"'\''")
     ));
     Ok(())

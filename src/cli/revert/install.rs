@@ -81,18 +81,30 @@ pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Er
     Err(Error::refused(format!("{why}. Do not start etcd until this is fixed")))
 }
 
-/// Refuses if `--wal-dir` is missing although the files show that the member or etcd ran with it.
-/// Used if the member has recorded no settings.
-pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
+/// Refuses if `--wal-dir` is missing, unless the files show that etcd runs without it. Used if the
+/// member has recorded no settings.
+pub(super) fn check_wal_flag(
+    config: &NodeConfig,
+    directory: &Path,
+    is_from_backup: bool,
+) -> Result<(), Error> {
     if config.etcd_wal_dir.is_some() {
         return Ok(());
     }
-    let evidence = match note_in(&RealFileSystem, directory).and(last_named(directory, RETIRED)) {
-        _ if config.data_dir.join(WAL_FLAG).exists() => "this member ran with --wal-dir".to_owned(),
-        Some(retired) if retired.join("snap/db").exists() && !has_log(&retired.join("wal"))? => {
-            format!("{} has no log, so etcd ran with --wal-dir", retired.display())
-        }
-        _ => return Ok(()),
+    let retired = note_in(&RealFileSystem, directory).and(last_named(directory, RETIRED));
+    let of_etcd = retired.unwrap_or_else(|| directory.join(MEMBER));
+    let evidence = if config.data_dir.join(WAL_FLAG).exists() {
+        "this member ran with --wal-dir".to_owned()
+    } else if has_log(&of_etcd.join("wal"))? {
+        return Ok(());
+    } else if of_etcd.join("snap/db").exists() && !of_etcd.ends_with(MEMBER) {
+        format!("{} has no log, so etcd ran with --wal-dir", of_etcd.display())
+    } else if is_from_backup || config.data_dir == directory {
+        // A backup leaves no write in etcd's log, and a member with its files directly in
+        // `directory` has never had etcd's flags.
+        return Ok(());
+    } else {
+        "nothing records whether etcd runs with --wal-dir".to_owned()
     };
     Err(wal_dir_needed(&evidence, directory))
 }

@@ -176,7 +176,7 @@ fn read_source(
     let source = source::read(config, flags, is_https.unwrap_or(false))?;
     match recorded {
         Some(recorded) => recorded.check(directory, wal_dir, flags.is_https)?,
-        None => install::check_wal_flag(config, directory)?,
+        None => install::check_wal_flag(config, directory, flags.backup.is_some())?,
     }
     if is_https.is_none() && !is_plain_by_default(&source.directory.cluster.peers) {
         let address = source.address();

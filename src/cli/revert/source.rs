@@ -5,13 +5,14 @@ use std::fmt::Display;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::backup::cluster::{Cluster, Peer};
 use crate::backup::{Backup, OnDisk};
 use crate::config::NodeConfig;
 use crate::etcd::data_dir::{NewDirectory, Position};
 use crate::etcd::launcher::RevertFlags;
-use crate::kv::{Envelope, LogPosition, Machine};
+use crate::kv::{Envelope, LogPosition, Machine, reverted_revision};
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId, Entry, EntryId, Index, NodeId, Payload};
 use crate::start::cause::Cause;
@@ -202,7 +203,8 @@ fn of_backup(
     // Ignore unreadable directories, because damage may be the reason for using a backup.
     let places = [&config.data_dir].into_iter().chain(others);
     let ends: Vec<_> = places.filter_map(|place| Some((place, end_of_log(place)?))).collect();
-    let backup = Backup::read(&file).map_err(|why| unusable(&why))?;
+    let backup = Backup::read_checked(&file, config.skips_hash_check);
+    let backup = backup.map_err(|why| unusable(&why))?;
     let named = Cluster::of_backup(&file).map_err(|why| unusable(&why))?;
     let Some((cluster, LogPosition { term, index })) = named else {
         return Err(unusable(
@@ -256,17 +258,41 @@ fn of_backup(
         )));
     };
     check_owner(config, &cluster, member_id)?;
-    let last = Position { term: term.max(1), index: index.max(1) };
+    let saved_at = Position { term: term.max(1), index: index.max(1) };
+    let (machine, last) = bumped(config, Machine::restore(store, index), saved_at)?;
+    let store = machine.store();
     let expected = (store.revision(), store.live_keys() as u64);
-    let mut directory = NewDirectory::new(cluster, member_id, last, &store);
-    directory.term = last.term.saturating_add(TERM_GAP);
-    Ok(SourceDirectory {
-        directory,
-        expected,
-        machine: Machine::restore(store, index),
-        notes,
-        _lock: own_lock,
-    })
+    let mut directory = NewDirectory::new(cluster, member_id, last, store);
+    directory.term = saved_at.term.saturating_add(TERM_GAP);
+    Ok(SourceDirectory { directory, expected, machine, notes, _lock: own_lock })
+}
+
+/// Raises the revision of a backup that was saved at the log position `saved_at`, as
+/// `RAFT_RESTORE_BUMP_REVISION` says. Returns the position of etcd's snapshot too.
+fn bumped(
+    config: &NodeConfig,
+    machine: Machine,
+    saved_at: Position,
+) -> Result<(Machine, Position), Error> {
+    let saved = machine.store().revision();
+    let revision = if config.restore_bump_is_auto {
+        reverted_revision(saved, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+    } else {
+        saved.checked_add_unsigned(config.restore_bump_revision)
+    };
+    let revision = revision.ok_or_else(|| {
+        Error::refused(
+            "the bump does not give a revision above every earlier one. Check the clock, or set \
+             RAFT_RESTORE_BUMP_REVISION to the same number on all members",
+        )
+    })?;
+    if revision == saved {
+        return Ok((machine, saved_at));
+    }
+    // The raised state is not the one at `saved_at`, so it gets another term. etcd would otherwise
+    // take it for the state of a member that was reverted from its own log.
+    let term = if saved_at.term > 1 { saved_at.term - 1 } else { 2 };
+    Ok((machine.raised_to(revision), Position { term, ..saved_at }))
 }
 
 /// The state that the member would reach by applying its whole log, committed or not.

@@ -27,6 +27,10 @@ const EPOCH: Duration = Duration::from_hours(490_896);
 /// guards against a clock that is far ahead.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
+/// What a revert from a backup adds to the revision. Its members cannot agree on a time, because
+/// they do not contact each other. So they add the revision that the clock reaches in 2041.
+const REVERT_BUMP: i64 = 50_000_000_000_000;
+
 const CHUNK_BYTES: usize = 64 << 10;
 
 fn age_ms(now: Duration) -> i64 {
@@ -51,14 +55,26 @@ pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
     }
 }
 
+/// The revision at which etcd starts after a revert from a backup at `revision`. `None` if a
+/// restore or forced restart before the Unix time `now` may have given a higher one.
+pub(crate) fn reverted_revision(revision: i64, now: Duration) -> Option<i64> {
+    revision.checked_add(REVERT_BUMP).filter(|raised| is_ahead_of_clock(*raised, now))
+}
+
 impl Machine {
     /// Returns a machine with the same keys at a far higher revision, and with all earlier
     /// revisions compacted. `now` is the Unix time.
     #[must_use]
     pub fn bumped(self, now: Duration) -> Self {
         mutate!(RevisionsReused => return self);
+        let revision = raised_revision(self.store().revision(), now);
+        self.raised_to(revision)
+    }
+
+    /// Returns a machine with the same keys at the higher `revision`, and with all earlier
+    /// revisions compacted.
+    pub(crate) fn raised_to(self, revision: i64) -> Self {
         let (store, applied) = (self.store(), self.applied());
-        let revision = raised_revision(store.revision(), now);
         let mut keys = ForeignVersions::present_in(store);
         keys.insert_placeholder(revision, Placeholder::Bump);
         let keys = keys.retained(revision, store.leases().map(|lease| lease.id).collect());
@@ -106,5 +122,16 @@ mod tests {
         let forced_by_0_4 = 7 + 9 * (1_000_000_000 + 10 * age_ms(at(1)));
         assert!(raised_revision(7, at(2)) > forced_twice.max(forced_by_0_4));
         assert!(raised_revision(forced_twice, at(0)) > forced_twice + FALLBACK_BUMP);
+    }
+
+    #[test]
+    fn revert_exceeds_every_restore_before_it_or_gives_no_revision() {
+        let in_year = |year: u64| EPOCH + Duration::from_hours((year - 2026) * 365 * 24);
+        for year in [2026, 2027, 2040] {
+            let reverted = reverted_revision(7, in_year(year));
+            assert_eq!(reverted, Some(7 + REVERT_BUMP), "all members must get the same");
+            assert!(reverted > Some(raised_revision(7, in_year(year))));
+        }
+        assert_eq!(reverted_revision(7, in_year(2043)), None);
     }
 }

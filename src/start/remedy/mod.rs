@@ -241,7 +241,8 @@ impl Action {
             Self::RevertAll => "stop and revert all members".into(),
             Self::ImportStaleFiles => "see docs/from-etcd.md".into(),
             Self::RestoreDatabase => {
-                "give every initial member an empty RAFT_DATA_DIR and the file in RAFT_RESTORE"
+                "give every initial member an empty RAFT_DATA_DIR and the file in RAFT_RESTORE, \
+                 and for that database also RAFT_RESTORE_SKIP_HASH_CHECK=true"
                     .into()
             }
             Self::NameMembersWithData => "add their peer addresses to RAFT_JOIN".into(),

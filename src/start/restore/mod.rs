@@ -123,7 +123,6 @@ pub(super) fn write<D: Disk>(
         keys = backup.keys(),
         "restoring the backup"
     );
-    warn_of_risks(path, config, &backup);
     replayed
         .begin_with(|write| backup.write(|chunk| write(&chunk).map_err(WriteError::Storage)))
         .map_err(|error| match error {
@@ -154,7 +153,7 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
                 snapshot save`";
             return Err(std::io::Error::other(why).into());
         }
-        Backup::read(&source)
+        Backup::read_checked(&source, config.skips_hash_check)
     };
     Ok(open().map_err(|source| RestoreError::File { path: path.to_owned(), source })?)
 }
@@ -177,24 +176,6 @@ fn check_capacity(path: &Path, config: &NodeConfig) -> Result<(), StartError> {
     let footprint = source.and_then(|source| Footprint::of(&source, capacity.keys_max()).ok());
     let checked = footprint.map_or(Ok(()), |footprint| capacity.check_memory(&footprint));
     checked.map_err(|why| StartError::File { variable: "RAFT_RESTORE", why: why.to_string() })
-}
-
-fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
-    if OnDisk::open(path).is_ok_and(|source| !backup::has_hash(&source)) {
-        warn!(
-            file = %path.display(),
-            "the file has no SHA-256, so only its structure was checked. If etcd did not stop \
-             cleanly, the file may lack the last writes"
-        );
-    }
-    if config.restore_bump_revision == 0 && !config.restore_bump_is_auto {
-        warn!(
-            revision = backup.revision(),
-            "revisions continue from the backup's revision. A client that has seen a later \
-             revision, such as Kubernetes, keeps a wrong cache without an error: restart all \
-             clients, or restore again with RAFT_RESTORE_BUMP_REVISION=auto"
-        );
-    }
 }
 
 /// An error while the restored data are written.

@@ -140,7 +140,7 @@ async fn revert_to_etcd_checks_its_preconditions_before_changing_files() {
     host.start_migrated();
     host.client().surely_put("key", "saved").await;
     let of_backup = format!("--revert={}", save(host, "backup.db"));
-    host.client().surely_put("key", "later").await;
+    let lost_revision = host.client().put("key", "later").await.expect("a write");
     assert!(host.run("--revert").1.contains("raft-node is running"));
     host.stop(Signal::KILL).await;
     assert_refused(host, &of_backup, "has writes that the backup lacks");
@@ -169,6 +169,10 @@ async fn revert_to_etcd_checks_its_preconditions_before_changing_files() {
     assert!(host.run(&of_backup).1.contains("reverted already"));
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
+    assert!(host.client().put("next", "write").await.expect("a write") > lost_revision);
+    let resumed = pb::RangeRequest { key: "key".into(), revision: lost_revision, ..<_>::default() };
+    let refusal = host.client().range(resumed).await.expect_err("a client must reload its cache");
+    assert!(refusal.message().contains("has been compacted"), "{refusal}");
     // A revert from a backup raises the Raft term, so that it exceeds the term in any later
     // backup of the cluster.
     assert!(host.client().status().await.expect("status").raft_term > 1_000_000);
@@ -216,9 +220,12 @@ async fn revert_to_etcd_needs_the_wal_dir_flag_only_if_the_path_was_not_recorded
     fs::remove_file(&marker).expect("remove");
     assert_refused(host, "--revert", "etcd ran with --wal-dir");
     fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
-    // Once etcd's old files are gone too, the revert cannot detect that `--wal-dir` is missing. A
-    // second revert with that flag corrects the log's location.
+    // Once etcd's old files are gone too, the operator must say where the log is. A second revert
+    // corrects a wrong answer.
+    assert_refused(host, "--revert", "nothing records whether etcd runs with --wal-dir");
+    host.flags.push(format!("--wal-dir={}", host.data_dir.join("member/wal").display()));
     assert_reverted(host, "--revert");
+    host.flags.pop();
     host.flags.push(flag);
     assert_reverted(host, "--revert");
     assert!(!host.data_dir.join("member/wal").exists());

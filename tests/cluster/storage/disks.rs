@@ -131,12 +131,13 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
         assert_eq!(member.exit(harness::TIMEOUT).await.code(), Some(CONFIGURATION));
         let log = member.log();
         let named = database.display().to_string();
-        assert!(log.contains("RAFT_RESTORE") && log.contains(&named), "{log}");
+        assert!(log.contains("RAFT_RESTORE_SKIP_HASH_CHECK") && log.contains(&named), "{log}");
         assert_eq!(fingerprint(&volume), before);
     }
     // Restoring from etcd's database must work although that file is on the member's own volume.
     // The second start needs no `RAFT_RESTORE`.
     member.set("RAFT_RESTORE", &database.display().to_string());
+    member.set("RAFT_RESTORE_SKIP_HASH_CHECK", "true");
     for _ in 0..2 {
         cluster.restart(1);
         cluster.settled().await;

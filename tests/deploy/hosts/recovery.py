@@ -218,12 +218,12 @@ def backup_is_restored_and_old_machine_rejoins(workstation: Machine, hosts: list
         move_data_away(host)
     for host in hosts:
         workstation.run(f"scp saved.db node{host.number}:")
-        host.run("sudo install -D -m 644 saved.db /backup/saved.db")
+        host.run("sudo install -D -m 640 -g raft-node-tls saved.db /backup/saved.db")
     configure(restored, *RESTORE, "RAFT_BOOTSTRAP=majority")
     run_on_all(restored, START)
     assert_greeting(workstation, restored)
     record(*RESTORE)
-    configure(restored, "RAFT_RESTORE", "RAFT_RESTORE_BUMP_REVISION", "RAFT_BOOTSTRAP=never")
+    configure(restored, "RAFT_RESTORE", "RAFT_BOOTSTRAP=never")
 
     old.run(START)
     assert_stops(old, "replaced")
@@ -236,12 +236,12 @@ def backup_is_restored_and_old_machine_rejoins(workstation: Machine, hosts: list
 def second_cluster_is_given_up(workstation: Machine, hosts: list[Machine]) -> None:
     kept, _, host = hosts
     move_data_away(host)
-    configure([host], *RESTORE, "RAFT_BOOTSTRAP=majority", "RAFT_PEERS=3=10.0.0.3:5001")
+    configure([host], *RESTORE, "RAFT_BOOTSTRAP=all", "RAFT_PEERS=3=10.0.0.3:5001")
     host.run(START)
     kept.retry("! sudo raft-node doctor > advice", "grep 'A second cluster' advice")
     move_data_away(host)
     configure([host], "RAFT_PEERS", "RAFT_JOIN=10.0.0.1:5001")
-    configure([host], "RAFT_RESTORE", "RAFT_RESTORE_BUMP_REVISION")
+    configure([host], "RAFT_RESTORE")
     host.run(START)
     workstation.retry(etcdctl(kept, "put greeting hello"))
     assert_greeting(workstation, hosts)

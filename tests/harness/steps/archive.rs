@@ -37,7 +37,7 @@ fn number_after(text: &str, words: &str) -> Option<i64> {
 /// Restores to a file. Returns the file and its revision.
 pub fn restore(cluster: &mut Cluster, to: &str) -> (PathBuf, i64) {
     let (code, text) = command(cluster, &["restore", "--to", to, "restored.db"]);
-    assert!(code == 0 && text.contains("RAFT_RESTORE_BUMP_REVISION=1000000000"), "{text}");
+    assert!(code == 0 && text.contains("RAFT_RESTORE=") && !text.contains("BUMP"), "{text}");
     let revision = number_after(&text, "restored revision ").expect("a revision");
     (cluster.root().join("restored.db"), revision)
 }

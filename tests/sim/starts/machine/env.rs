@@ -94,7 +94,7 @@ impl Env {
             self.formation.unwrap_or(formation)
         };
         let bump = match self.bump {
-            Bump::None => "",
+            Bump::None => "0",
             Bump::Number => "1000000000",
             Bump::Auto => "auto",
         };
