@@ -147,9 +147,9 @@ pub static VARIABLES: [Variable; 105] = [
     .of_kind(Kind::Literal),
     fixed(
         "RAFT_BOOTSTRAP",
-        "majority",
+        "all",
         "how many initial members must report an empty directory before a new cluster forms: \
-         `majority` or `all`; with `never`, no new cluster forms",
+         `all` or `majority`; with `never`, no new cluster forms",
     ),
     fixed(
         "RAFT_BOOTSTRAP_SHARED",

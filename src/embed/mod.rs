@@ -51,8 +51,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default variables of embedded members. Short timeouts speed up the first election, and tests
 /// need no disk scrub.
-const DEFAULTS: [(&str, &str); 5] = [
-    ("RAFT_BOOTSTRAP", "all"),
+const DEFAULTS: [(&str, &str); 4] = [
     ("RAFT_HEARTBEAT_INTERVAL_MS", "20"),
     ("RAFT_ELECTION_TIMEOUT_MIN_MS", "60"),
     ("RAFT_ELECTION_TIMEOUT_MAX_MS", "120"),

@@ -18,7 +18,7 @@ const LONG_ENOUGH: Duration = Duration::from_secs(4);
 
 /// Starts members 2 and 3 and, once they have a leader, the preferred member 1.
 async fn start(options: Options) -> (Cluster, Lead) {
-    let mut cluster = Cluster::prepare(options).await;
+    let mut cluster = Cluster::prepare(options.formed_by_a_majority()).await;
     cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
     for id in [2, 3] {
         cluster.member(id).start();
@@ -88,7 +88,7 @@ async fn until_led_by(cluster: &Cluster, id: u64, term_min: u64) -> Lead {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_moves_to_the_voter_with_the_highest_priority() {
-    let mut cluster = Cluster::prepare(Options::default()).await;
+    let mut cluster = Cluster::prepare(Options::default().formed_by_a_majority()).await;
     for (id, priority) in [(1, "0"), (2, "5"), (3, "9")] {
         cluster.member(id).set("RAFT_LEADER_PRIORITY", priority);
     }

@@ -56,6 +56,12 @@ impl Options {
         Self { timing_ms: (100, 2000, 4000), ..self }
     }
 
+    /// Lets a majority of the initial members form the cluster.
+    #[must_use]
+    pub fn formed_by_a_majority(self) -> Self {
+        self.env("RAFT_BOOTSTRAP", "majority")
+    }
+
     /// Routes the traffic between members through proxies that a test can cut or slow.
     #[must_use]
     pub fn linked(self) -> Self {

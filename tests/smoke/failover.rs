@@ -33,10 +33,9 @@ async fn cluster_forms_in_any_start_order() {
     assert!(!alone.serves("ready").await, "one member of three must not be ready");
     assert!(alone.with_deadline(TIMEOUT).put("k", "v").await.is_err());
     cluster.member(3).start();
-    cluster.settled().await;
-    cluster.client(3).surely_put("k", "v").await;
     cluster.member(1).start();
     cluster.settled().await;
+    cluster.client(3).surely_put("k", "v").await;
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
 }
 

@@ -70,7 +70,10 @@ fn check_write_time(held: Duration) -> Result<(), String> {
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
     if server.handle().status().lacks_data {
         // Fail at once, because a linearizable read would block the probe until its timeout.
-        return Err("this member has not received the cluster's data yet".to_owned());
+        let conditions = server.handle().conditions();
+        let awaited = conditions.start_awaits.as_ref().or(conditions.survey_awaits.as_ref());
+        let awaited = awaited.map(|awaited| format!(": it {awaited}")).unwrap_or_default();
+        return Err(format!("this member has not received the cluster's data yet{awaited}"));
     }
     if let Some(obstacle) = server.write_obstacle()
         && consistency == Consistency::Linearizable

@@ -81,6 +81,9 @@ pub(super) fn translate(
             let reason = "the member has no data, and --initial-cluster names no other to join";
             translation.refuse("initial-cluster-state", reason);
         }
+    } else if !environment.contains_key("RAFT_BOOTSTRAP") {
+        // In etcd, a majority of the initial members forms a new cluster.
+        translation.set("RAFT_BOOTSTRAP", "majority");
     }
     // Do not overwrite `RAFT_FORCE_NEW_CLUSTER` if it is set: it holds the operator's confirmation
     // code.

@@ -98,7 +98,7 @@ impl Cause {
             Self::Pod { wait, failures } => waiting_pod(config, wait) + &details(failures),
             Self::Stalled(Stall::InitialMembers(silent)) => format!(
                 "is empty, and waits for the initial members to answer that they are empty too{}. \
-                 With RAFT_BOOTSTRAP=all, every one must answer",
+                 A new cluster needs every one, because a silent member may have the data",
                 details(silent)
             ),
             Self::Stalled(Stall::NoData) if config.peers.is_empty() && !config.join.is_empty() => {

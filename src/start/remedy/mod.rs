@@ -219,7 +219,7 @@ impl Action {
                 let commands = ids.iter().map(|id| format!("`etcdctl member remove {id:x}`"));
                 format!("run {}", commands.collect::<Vec<_>>().join(" and "))
             }
-            Self::AllowBootstrap => "set RAFT_BOOTSTRAP=majority".into(),
+            Self::AllowBootstrap => "set RAFT_BOOTSTRAP=all".into(),
             Self::ForbidBootstrap => "set RAFT_BOOTSTRAP=never".into(),
             Self::ListPresentMembers => "set RAFT_PEERS to the machines that exist now (without \
                                          RAFT_JOIN, RAFT_REPLACES or RAFT_ROLE)"
@@ -293,7 +293,6 @@ impl Action {
             (Deployment::EtcdFlags, Self::ListPresentMembers) => {
                 "set --initial-cluster to the machines that exist now".into()
             }
-            (Deployment::Pod, Self::AllowBootstrap) => "set RAFT_BOOTSTRAP=all".into(),
             (Deployment::Pod, Self::MoveDataAway | Self::EmptyEtcdDirectory) => format!(
                 "take a snapshot of the claim data-{pod}, and then run `kubectl delete pvc \
                  data-{pod} --wait=false` and `kubectl delete pod {pod}`"

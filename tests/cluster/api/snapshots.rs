@@ -63,7 +63,7 @@ async fn new_cluster_restores_saved_snapshot() {
     }
     let written = cluster.client(2).put("kept", "three").await.expect("a write");
     let before = old.client(1).put("kept", "other").await.expect("a write");
-    assert_eq!(written, before, "revisions must continue from the snapshot");
+    assert!(written > before, "a restore must not use a revision again");
     // Only the first start needs the snapshot file.
     std::fs::remove_file(&file).expect("it is there");
     cluster.kill(1);
@@ -84,7 +84,8 @@ async fn member_restored_from_a_different_snapshot_serves_only_the_data_of_the_m
         std::fs::write(file(name), saved(old.client(1)).await).expect("a file");
     }
     let first = file("first.db").display().to_string();
-    let mut cluster = Cluster::prepare(Options::default().env("RAFT_RESTORE", first)).await;
+    let options = Options::default().env("RAFT_RESTORE", first).formed_by_a_majority();
+    let mut cluster = Cluster::prepare(options.env("RAFT_RESTORE_BUMP_REVISION", "0")).await;
     cluster.member(3).set("RAFT_RESTORE", &file("second.db").display().to_string());
     for id in 1..=3 {
         cluster.member(id).start();
@@ -107,10 +108,12 @@ async fn restore_from_an_unusable_snapshot_fails_at_startup_and_gives_the_reason
     let of_etcd = include_bytes!("../../../src/backup/testdata/etcd-3.5.1.db").to_vec();
     let mut damaged = of_etcd.clone();
     damaged[5000] ^= 1;
+    let without_hash = of_etcd[..of_etcd.len() - 32].to_vec();
     for (content, reason) in [
         (None, "the file cannot be read"),
         (Some(&b"short"[..]), "no SHA-256 at its end"),
         (Some(&damaged), "the file is damaged"),
+        (Some(&without_hash), "set RAFT_RESTORE_SKIP_HASH_CHECK=true"),
     ] {
         if let Some(content) = content {
             std::fs::write(&file, content).expect("a file");
@@ -123,7 +126,12 @@ async fn restore_from_an_unusable_snapshot_fails_at_startup_and_gives_the_reason
         let log = member.log();
         assert!(log.contains(reason) && log.contains("unset the variable"), "{log}");
     }
-    std::fs::write(&file, of_etcd).expect("a file");
+    cluster.member(1).set("RAFT_RESTORE_SKIP_HASH_CHECK", "true");
+    std::fs::write(&file, damaged).expect("a file");
+    cluster.member(1).start();
+    let status = cluster.member(1).exit(TIMEOUT).await;
+    assert_eq!(status.code(), Some(CONFIGURATION), "a wrong hash is never skipped");
+    std::fs::write(&file, without_hash).expect("a file");
     cluster.member(1).start();
     cluster.settled().await;
     let value = cluster.client(1).value("t2").await.expect("a read");

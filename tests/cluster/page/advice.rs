@@ -186,7 +186,7 @@ async fn console_shows_advice_for_damaged_halted_and_waiting_members() {
     cluster.restart(1);
     advised(&browser, cluster.member(1), "halted", "does not understand entry").await;
 
-    let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "all")).await;
+    let mut cluster = Cluster::prepare(Options::default()).await;
     for id in cluster.others(3) {
         cluster.restart(id);
     }

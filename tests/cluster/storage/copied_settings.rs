@@ -53,7 +53,7 @@ async fn restore_drill_with_copied_settings_is_refused_while_the_member_restarts
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_of_a_member_that_has_not_started_yet_is_not_accepted() {
     let (options, folder) = with_secret();
-    let mut cluster = Cluster::prepare(options).await;
+    let mut cluster = Cluster::prepare(options.formed_by_a_majority()).await;
     let mut copy = cluster.member(3).with_copied_settings(folder.path());
     copy.start();
     cluster.restart(1);

@@ -118,7 +118,7 @@ async fn initial_member_that_loses_its_data_is_rebuilt_by_members_that_joined_la
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_majority_with_new_writes_stops_when_a_member_with_the_old_data_returns() {
-    let mut cluster = emptied_without_the_third(Options::default()).await;
+    let mut cluster = emptied_without_the_third(Options::default().formed_by_a_majority()).await;
     cluster.settled_among(&[1, 2]).await;
     for id in [1, 2] {
         cluster.client(id).surely_put("new", "data").await;
@@ -152,7 +152,7 @@ async fn emptied_majority_with_new_writes_stops_when_a_member_with_the_old_data_
 /// happens if that member's pod is the last to appear in DNS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_members_that_met_a_peer_with_data_await_readmission_even_after_a_restart() {
-    let mut cluster = emptied_without_the_third(Options::default()).await;
+    let mut cluster = emptied_without_the_third(Options::default().formed_by_a_majority()).await;
     cluster.settled_among(&[1, 2]).await;
     cluster.restart(3);
     for id in [1, 2] {
@@ -174,7 +174,9 @@ async fn emptied_members_that_met_a_peer_with_data_await_readmission_even_after_
 async fn cluster_restored_again_by_mistake_stops_when_a_member_with_newer_data_returns() {
     let source = Cluster::start(Options::single()).await;
     source.client(1).surely_put("base", "v").await;
-    let options = Options::default().env("RAFT_RESTORE", backup(&source).await);
+    let options =
+        Options::default().formed_by_a_majority().env("RAFT_RESTORE", backup(&source).await);
+    let options = options.env("RAFT_RESTORE_BUMP_REVISION", "0");
     let mut cluster = emptied_without_the_third(options).await;
     cluster.settled_among(&[1, 2]).await;
     cluster.client(1).surely_put("new", "data").await;
@@ -185,11 +187,17 @@ async fn cluster_restored_again_by_mistake_stops_when_a_member_with_newer_data_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_majority_forms_no_cluster_when_bootstrap_requires_all_members() {
-    let options = Options::default().env("RAFT_BOOTSTRAP", "all");
-    let mut cluster = emptied_without_the_third(options).await;
+async fn emptied_majority_forms_no_cluster_and_names_the_member_that_it_awaits() {
+    let mut cluster = emptied_without_the_third(Options::default()).await;
+    let awaited = cluster.member(3).peer_addr.clone();
     for id in [1, 2] {
-        cluster.member(id).logged("RAFT_BOOTSTRAP=all").await;
+        let member = cluster.member(id);
+        member.logged("A new cluster needs every one").await;
+        eventually("/readyz to name member 3", async || {
+            let reason = harness::http::get(&member.client_addr, "/readyz").await.body;
+            reason.contains(&awaited).then_some(()).ok_or(reason)
+        })
+        .await;
     }
     let client = cluster.client(1).clone();
     assert_eq!(client.status().await.expect("it answers probes").leader, 0);

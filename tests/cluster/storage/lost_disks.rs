@@ -227,7 +227,7 @@ async fn members_are_not_rebuilt_when_a_majority_has_lost_its_disks() {
 /// Members 1 and 2 lose their disks while member 3 is down. With no record of the old directories,
 /// they form a new cluster, and a client writes to it.
 async fn created_again_without_the_third() -> Cluster {
-    let mut cluster = Cluster::start(Options::default()).await;
+    let mut cluster = Cluster::start(Options::default().formed_by_a_majority()).await;
     cluster.client(3).surely_put("only", "here").await;
     for id in [3, 2, 1] {
         cluster.kill(id);

@@ -62,7 +62,7 @@ async fn member_serves_its_data_again_once_an_earlier_releases_fence_file_is_del
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_cluster_keeps_serving_and_a_returning_old_member_is_fenced() {
-    let mut cluster = Cluster::start(Options::default()).await;
+    let mut cluster = Cluster::start(Options::default().formed_by_a_majority()).await;
     cluster.client(1).surely_put("base", "v").await;
     let file = backup(&cluster).await;
     cluster.client(3).surely_put("after the backup", "v").await;
@@ -177,7 +177,7 @@ async fn restoring_all_volumes_keeps_the_writes_of_the_newest_volume() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_forms_although_a_member_loses_its_directory_during_the_bootstrap() {
-    let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "all")).await;
+    let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(1).set("RAFT_LOG", "info,raft_node::transport=debug");
     for id in [1, 2] {
         cluster.restart(id);

@@ -26,7 +26,6 @@ fn restore(cluster: &mut Cluster, id: u64, file: &str) {
     let member = cluster.member(id);
     member.unset(FORCE);
     member.set("RAFT_RESTORE", file);
-    member.set("RAFT_RESTORE_BUMP_REVISION", "auto");
     cluster.restart(id);
 }
 
@@ -87,7 +86,7 @@ async fn joining_member_receives_no_data_until_its_disk_accepts_the_lineage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_with_automatic_revision_bump_starts_above_all_earlier_revisions() {
-    let mut cluster = Cluster::start(Options::default()).await;
+    let mut cluster = Cluster::start(Options::default().formed_by_a_majority()).await;
     cluster.client(1).surely_put("saved", "value").await;
     let file = backup(&cluster).await;
     confirm_force(&mut cluster).await;

@@ -59,7 +59,7 @@ async fn diverged_member_exits_only_after_the_disk_accepts_its_fence() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn superseded_member_without_a_fence_exits_with_a_warning_on_sigterm() {
-    let mut cluster = emptied_without_the_third(Options::default()).await;
+    let mut cluster = emptied_without_the_third(Options::default().formed_by_a_majority()).await;
     cluster.settled_among(&[1, 2]).await;
     for id in [1, 2] {
         cluster.client(id).surely_put("new", "data").await;

@@ -75,7 +75,7 @@ async fn lost_quorum_is_logged_with_unreachable_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_token_mismatch_is_logged_once_on_both_sides() {
-    let mut cluster = Cluster::prepare(Options::default()).await;
+    let mut cluster = Cluster::prepare(Options::default().formed_by_a_majority()).await;
     cluster.member(3).set("RAFT_CLUSTER_TOKEN", "other");
     for id in [1, 2, 3] {
         cluster.member(id).start();

@@ -123,9 +123,9 @@ pub(super) const WAITING: Card = Card {
     severity: Severity::Critical,
     title: "This member waits for its cluster",
     effect: "This member refuses all requests for data.",
-    remedy: "Start the other members: with RAFT_BOOTSTRAP=all, a new or restored cluster waits \
-             for every one. All need the same RAFT_PEERS and RAFT_CLUSTER_TOKEN, and in a restore \
-             the same backup file and revision bump.",
+    remedy: "Start the other members: by default, a new or restored cluster waits for every one. \
+             All need the same RAFT_PEERS and RAFT_CLUSTER_TOKEN, and in a restore the same \
+             backup file and revision bump.",
     command: Some("raft-node health --cluster"),
     manual: "docs/recovery.md",
 };

@@ -143,9 +143,10 @@ fn initial_member_forms_no_new_cluster_when_data_exist_here_or_may_exist_elsewhe
     let unused = Directory { has_history: false, ..formed(&config(INITIAL_MEMBER)) };
     let forced = "FORCE_NEW_CLUSTER=2@0000000000000007";
     for (more, own, expected) in [
-        ("", Directory::default(), opens_initial(Formation::Majority)),
-        ("", unused.clone(), opens_initial(Formation::Majority)),
+        ("", Directory::default(), opens_initial(Formation::All)),
+        ("", unused.clone(), opens_initial(Formation::All)),
         ("", formed(&config(INITIAL_MEMBER)), opens_initial(Formation::Never)),
+        ("BOOTSTRAP=majority", Directory::default(), opens_initial(Formation::Majority)),
         ("BOOTSTRAP=never", Directory::default(), opens_initial(Formation::Never)),
         (forced, unused, opens_initial(Formation::Never)),
         (forced, Directory::default(), warned(waits(not_rebuilt(&["b:1: down", "c:1: down"])))),
@@ -154,7 +155,7 @@ fn initial_member_forms_no_new_cluster_when_data_exist_here_or_may_exist_elsewhe
         check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[], &expected);
     }
     let launched = config(&launched());
-    let forms = cluster_act(ClusterAct::Open(initial_cluster(&launched, Formation::Majority)));
+    let forms = cluster_act(ClusterAct::Open(initial_cluster(&launched, Formation::All)));
     check(&launched, case(Directory::default()), &[], &forms);
     let finds_etcd = refuses(Cause::EtcdHasData(launched.other_members().remove(0)));
     check(&launched, case(Directory::default()), &[Answer::Yes], &finds_etcd);
@@ -310,11 +311,7 @@ fn empty_node_refuses_to_join_while_a_shared_bootstrap_policy_allows_a_new_clust
         (format!("{JOINER} BOOTSTRAP_SHARED=true"), false, refuses(Cause::UnknownToEmptyMembers)),
         (format!("{JOINER} BOOTSTRAP_SHARED=true"), true, warned(opens_joined(cluster_id))),
         (format!("{JOINER} BOOTSTRAP_SHARED=true BOOTSTRAP=never"), false, tries_to_join.clone()),
-        (
-            format!("{INITIAL_MEMBER} BOOTSTRAP_SHARED=true"),
-            false,
-            opens_initial(Formation::Majority),
-        ),
+        (format!("{INITIAL_MEMBER} BOOTSTRAP_SHARED=true"), false, opens_initial(Formation::All)),
         (JOINER.to_owned(), false, tries_to_join),
     ] {
         let config = config(&variables);
@@ -330,7 +327,7 @@ fn first_start_is_refused_when_it_would_ignore_misplaced_etcd_files() {
     for (more, misplaced, is_used, expected) in [
         ("", &inside, false, refuses(Cause::Misplaced(inside.clone()))),
         ("", &near, false, refuses(Cause::Misplaced(near.clone()))),
-        ("", &inside, true, warned(opens_initial(Formation::Majority))),
+        ("", &inside, true, warned(opens_initial(Formation::All))),
         ("RESTORE=/file", &inside, false, cluster_act(ClusterAct::ReadBackup)),
         ("BOOTSTRAP=never", &near, false, opens_initial(Formation::Never)),
         ("BOOTSTRAP=never", &inside, false, refuses(Cause::Misplaced(inside.clone()))),

@@ -8,7 +8,7 @@ use crate::storage::{Ancestry, Force, Newer, RestorePoint};
 
 use super::*;
 
-const AUTO: &str = "RESTORE=/file RESTORE_BUMP_REVISION=auto";
+const AUTO: &str = "RESTORE=/file";
 
 fn family() -> u64 {
     Identity::configured(&config(INITIAL_MEMBER)).plain_cluster_id
@@ -105,8 +105,8 @@ fn backup_is_restored_once_enough_initial_members_propose_the_same_revision() {
     });
     for (more, peer, expected) in [
         ("", silence(), waits_because(Some(down))),
-        ("", restoring(1, 50, starting()), cluster_act(ClusterAct::Record(plan))),
-        ("BOOTSTRAP=all", restoring(1, 50, starting()), waits_because(None)),
+        ("BOOTSTRAP=majority", restoring(1, 50, starting()), cluster_act(ClusterAct::Record(plan))),
+        ("", restoring(1, 50, starting()), waits_because(None)),
         ("", restoring(2, 50, starting()), waits_because(Some(other_backup))),
         ("", restoring(1, 60, starting()), proposes(60)),
         ("", restoring(1, 40, starting()), waits_because(Some(other_revision))),
@@ -193,7 +193,7 @@ fn start_error_lists_the_remaining_restore_steps_when_a_backup_is_configured() {
         (
             format!("{INITIAL_MEMBER} BOOTSTRAP=never"),
             Cause::Stalled(Stall::NoData),
-            "BOOTSTRAP=majority",
+            "BOOTSTRAP=all",
         ),
         (
             format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=2@0000000000000007"),
