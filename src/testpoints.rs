@@ -249,7 +249,6 @@ instruments! {
         SenderUnchecked = "a stream accepts frames from senders other than the one that opened it",
         DirectoryUnchecked = "a caller under a known member's id need not name its data directory",
         FirstClaimBelieved = "a caller's claim to be a member that was not met yet is trusted",
-        DirectoryIdRevealed = "every caller learns the directory id of the member that it calls",
 
         // The node.
         LateAnswerUnheard = "a repeated request for a read index ignores replies to the first",

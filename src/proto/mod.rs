@@ -73,6 +73,15 @@ pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
 /// The metadata key that marks the refusal of an applicant which does not answer at its address.
 pub(crate) const NOT_AT_ADDRESS_KEY: &str = "raft-not-at-address";
 
+/// The metadata key that marks the refusal of a new member which root has not added. Its value is
+/// the cost and the salt of root's password, or empty if that password would not help.
+pub(crate) const NOT_ADDED_KEY: &str = "raft-not-added";
+/// The metadata key in a `JoinRequest` for the proof of root's password.
+pub(crate) const ROOT_PROOF_KEY: &str = "raft-root-proof-bin";
+
+/// The metadata key for the sender's directory id. `instance` is the protocol's name for that id.
+pub(crate) const DIRECTORY_ID_KEY: &str = "raft-instance";
+
 /// The metadata key in a `TransferRequest` for the id of the next leader, if an operator chose one.
 pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
 

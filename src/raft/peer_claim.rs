@@ -4,7 +4,6 @@
 //! that it has recorded. The two do not depend on each other.
 
 use crate::raft::types::{DirectoryId, NodeId};
-use crate::testpoints::mutate;
 
 /// The identity that a connection's remote end claims, and the evidence for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,10 +22,11 @@ pub struct Claim {
 /// The result of checking a [`Claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimCheck {
-    /// The peer is the claimed member, with that member's current data directory.
+    /// The peer is the claimed member, with that member's current data directory. Only such a peer
+    /// may learn this member's directory id, because that id serves as a credential.
     Current,
-    /// The claimed id is not known here, so the claim cannot be checked. The Raft core decides
-    /// which of the peer's messages to accept.
+    /// The claimed id is not known here, so the peer has to prove in another way that it is a
+    /// member.
     Unknown,
     /// The peer claims a member's id, but the claim cannot be verified. No data directory is
     /// recorded for that member, and the peer has no other proof of its identity.
@@ -36,16 +36,6 @@ pub enum ClaimCheck {
     /// The peer's identity is valid, but the local disk is too full to record the id of its data
     /// directory. The peer may retry.
     Unrecorded,
-}
-
-impl ClaimCheck {
-    /// Whether the peer may learn this member's directory id. Only a verified peer may, because the
-    /// id serves as a credential: a host that learned it from member 1 could pose as member 1 to
-    /// member 2.
-    pub fn may_learn_ours(self) -> bool {
-        mutate!(DirectoryIdRevealed => return true);
-        self == Self::Current
-    }
 }
 
 /// Why the cluster rejects a member permanently. If several reasons apply, the variant that is

@@ -64,6 +64,11 @@ impl DirectoryId {
         Self((lost as u64) << Self::RANDOM_BITS | random)
     }
 
+    /// Reads the hexadecimal form that calls carry. Zero stands for no directory.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().filter(|id| *id != 0).map(Self)
+    }
+
     /// How many data directories the member lost before this one.
     pub const fn lost(self) -> u16 {
         (self.0 >> Self::RANDOM_BITS) as u16
@@ -85,7 +90,7 @@ impl DirectoryId {
 
     /// A shortened directory id that keeps 16 of the 48 random bits, and so collides less often
     /// than a [`fingerprint`](Self::fingerprint). The 32 hidden bits are still too many to guess
-    /// over a network.
+    /// at the rate that the peer port allows.
     #[must_use]
     pub const fn digest(self) -> Self {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & 0xffff))

@@ -2,8 +2,9 @@
 //!
 //! | key | in | content |
 //! |---|---|---|
-//! | `raft-instance` | calls; responses to known members | the sender's [`DirectoryId`] |
+//! | `raft-instance` | both | the sender's [`DirectoryId`] |
 //! | `raft-receiver-instance` | calls | the receiver's directory id, if the sender knows it |
+//! | `raft-met-instances` | calls | other members' directory ids, if the sender lacks the receiver's |
 //! | `raft-address-token` | calls | see `net::address_token` |
 //! | `raft-address-token-hash` | responses | see `net::address_token` |
 //! | `raft-unreached` | calls | no peer has dialled the sender yet |
@@ -14,25 +15,30 @@
 //! A member that returns under its old id with an empty directory has another directory id, and is
 //! rejected. It has lost its votes and acknowledgements, so it could contradict them.
 //!
-//! A member does not reveal its directory id to unknown callers, which include a leader that joined
-//! while the member was down. But that leader must notice if the member has lost its directory.
-//! Therefore a call contains the directory id that the caller has recorded for the receiver. If the
-//! id is correct, the response repeats it.
+//! A member answers only callers that prove to be members, and these include a leader that joined
+//! while the member was down. Such a leader shows a directory id that only members know: the
+//! receiver's, or that of a member which both have met.
+
+use std::collections::BTreeMap;
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-use crate::raft::types::DirectoryId;
+use crate::proto::DIRECTORY_ID_KEY as DIRECTORY_ID;
+use crate::raft::types::{DirectoryId, NodeId};
 
 use super::Config;
 pub use crate::raft::peer_claim::PeerRejection;
 
 // `instance` is the protocol's name for a directory id, in all releases.
-const DIRECTORY_ID: &str = "raft-instance";
 const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
+const MET_DIRECTORY_IDS: &str = "raft-met-instances";
 const ANSWERS_LEASES: &str = "raft-answers-leases";
 const REJECTED: &str = "raft-rejected";
 const UNREACHED: &str = "raft-unreached";
+
+/// The maximum number of other members' directory ids in a call.
+const MET_MAX: usize = 8;
 
 /// Builds a request with this member's credentials. Send it only to a member's address.
 pub fn signed<T>(message: T, config: &Config) -> Request<T> {
@@ -47,9 +53,38 @@ pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     request
 }
 
+/// Adds the sender's `directory` to a call that is made outside the transport.
+pub(crate) fn add_sender_directory(metadata: &mut MetadataMap, directory: Option<DirectoryId>) {
+    add_directory_id(metadata, DIRECTORY_ID, directory.unwrap_or_default().0);
+}
+
 /// Adds `known` to a call: the data directory id that this member has recorded for the receiver.
 pub fn add_receiver_directory(metadata: &mut MetadataMap, known: Option<DirectoryId>) {
     add_directory_id(metadata, RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
+}
+
+/// Adds the directory ids of the first members in `met` to a call, as `ID=DIRECTORY,…`.
+pub(super) fn add_met_directories(
+    metadata: &mut MetadataMap,
+    met: impl Iterator<Item = (NodeId, DirectoryId)>,
+) {
+    let met = met.filter(|(_, directory)| !directory.is_vacant()).take(MET_MAX);
+    let met: Vec<_> = met.map(|(id, directory)| format!("{id}={:016x}", directory.0)).collect();
+    metadata.insert(MET_DIRECTORY_IDS, met.join(",").try_into().expect("digits are ASCII"));
+}
+
+/// The directory ids of other members that a call shows. Each member counts once, because every
+/// entry is a guess.
+pub(super) fn met_directories(
+    metadata: &MetadataMap,
+) -> impl Iterator<Item = (NodeId, DirectoryId)> + use<> {
+    let entry = |text: &str| {
+        let (id, directory) = text.split_once('=')?;
+        Some((NodeId::new(id.parse().ok()?)?, DirectoryId::parse(directory)?))
+    };
+    let text = metadata.get(MET_DIRECTORY_IDS).and_then(|value| value.to_str().ok());
+    let met = text.unwrap_or_default().split(',').take(MET_MAX).filter_map(entry);
+    met.collect::<BTreeMap<_, _>>().into_iter()
 }
 
 pub fn add_unreached(metadata: &mut MetadataMap) {
@@ -66,15 +101,13 @@ pub fn knows_our_directory(metadata: &MetadataMap, config: &Config) -> bool {
     read_directory_id(metadata, RECEIVER_DIRECTORY_ID) == Some(DirectoryId(config.directory_id))
 }
 
-/// Builds a response with this member's metadata. It includes this member's directory id only if
-/// `names_directory` is set.
-pub fn answered<T>(message: T, config: &Config, names_directory: bool) -> Response<T> {
+/// Builds a response with this member's metadata. Send it only to a proven member, because the
+/// directory id is a credential.
+pub fn answered<T>(message: T, config: &Config) -> Response<T> {
     let mut response = Response::new(message);
     let metadata = response.metadata_mut();
     announce_leases(metadata);
-    if names_directory {
-        add_directory_id(metadata, DIRECTORY_ID, config.directory_id);
-    }
+    add_directory_id(metadata, DIRECTORY_ID, config.directory_id);
     config.address_token.hash().add_to(metadata);
     response
 }
@@ -99,8 +132,7 @@ pub fn directory_id(metadata: &MetadataMap) -> Option<DirectoryId> {
 }
 
 fn read_directory_id(metadata: &MetadataMap, key: &str) -> Option<DirectoryId> {
-    let text = metadata.get(key)?.to_str().ok()?;
-    u64::from_str_radix(text, 16).ok().filter(|id| *id != 0).map(DirectoryId)
+    DirectoryId::parse(metadata.get(key)?.to_str().ok()?)
 }
 
 /// A status that rejects the caller permanently.
@@ -130,7 +162,6 @@ pub fn rejected(status: &Status) -> Option<PeerRejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::NodeId;
 
     fn member(directory_id: u64) -> Config {
         Config { directory_id, ..Config::new(1, NodeId::new(1).unwrap()) }
@@ -146,7 +177,7 @@ mod tests {
     fn data_directory_id_survives_a_round_trip_through_grpc_metadata() {
         for id in [1, u64::MAX] {
             let config = member(id);
-            let response = answered((), &config, true);
+            let response = answered((), &config);
             assert_eq!(directory_id(signed((), &config).metadata()), Some(DirectoryId(id)));
             assert_eq!(directory_id(response.metadata()), Some(DirectoryId(id)));
         }
@@ -164,7 +195,16 @@ mod tests {
         assert!(!knows(Some(DirectoryId(7))) && !knows(None));
         let without = member(0);
         assert!(!knows_our_directory(signed_to(&caller, None).metadata(), &without));
-        assert_eq!(directory_id(answered((), &receiver, false).metadata()), None);
+    }
+
+    #[test]
+    fn call_shows_one_directory_id_of_each_member_and_no_placeholder() {
+        let id = |raw| NodeId::new(raw).unwrap();
+        let met =
+            [(1, 7), (1, 8), (2, 1), (3, 9)].map(|(raw, known)| (id(raw), DirectoryId(known)));
+        let mut metadata = MetadataMap::new();
+        add_met_directories(&mut metadata, met.into_iter());
+        assert_eq!(met_directories(&metadata).collect::<Vec<_>>(), [met[1], met[3]]);
     }
 
     #[test]

@@ -8,7 +8,8 @@
 //!   connection is reset
 //! - *validity*: only valid messages reach the core (`decode`)
 //! - *authentic senders*: a message with a member's id comes from that member ([`AddressToken`],
-//!   and [`Inbox::verify_claim`]). The core decides which messages of non-members to accept.
+//!   and [`Inbox::verify_claim`]). A caller that this member does not list must prove that it is a
+//!   member, and the core decides which of its messages to accept.
 //!
 //! # Lanes
 //!
@@ -116,6 +117,7 @@ pub use calls::{LeaseReply, PeerCalls};
 pub use counts::{Counts, PeerCounts};
 use large_messages::PeerServer;
 pub use metadata::PeerRejection;
+pub(crate) use metadata::add_sender_directory;
 use peer::Peer;
 pub(crate) use peer_client::{CallTimeouts, Callee, PeerClient};
 use peers::Peers;
@@ -480,8 +482,7 @@ impl Transport {
     /// Sets the members to dial. Starts lanes to new members, and ends the lanes and streams of
     /// members that are no longer listed. A peer whose address has changed is treated as new.
     ///
-    /// An inbound-only peer that becomes a member keeps its streams only if it has proven its
-    /// identity. Otherwise it must reopen them with proof.
+    /// An inbound-only peer that becomes a member keeps its streams.
     pub fn update_peers(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
         if self.peers.is_closed() {
             return;
@@ -491,14 +492,9 @@ impl Transport {
         self.peers.change(|table| {
             table.retain(|id, peer| {
                 let wanted = wanted.iter().find(|(wanted, _)| wanted == id).map(|(_, addr)| addr);
-                let stays = match peer.addr() {
-                    Some(addr) => wanted.is_some_and(|wanted| wanted == addr),
-                    None => wanted.is_none() || !peer.is_unproven(),
-                };
+                let stays = peer.addr().is_none_or(|addr| wanted.is_some_and(|at| at == addr));
                 if !stays {
-                    if let Some(addr) = peer.addr() {
-                        info!(peer = id.get(), addr, "peer removed");
-                    }
+                    info!(peer = id.get(), addr = peer.addr(), "peer removed");
                     peer.close();
                 }
                 stays

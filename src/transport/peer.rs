@@ -19,7 +19,7 @@ use super::{AddressToken, TokenHash};
 use crate::os::sync::MutexExt;
 use crate::proto::raft as wire;
 use crate::raft::message::Message;
-use crate::raft::types::{NodeId, Term};
+use crate::raft::types::{DirectoryId, NodeId, Term};
 
 /// Maximum number of vote requests and `TimeoutNow` messages that wait to be sent to a peer.
 const CALLS_MAX: usize = 16;
@@ -79,6 +79,8 @@ pub struct Peer {
     may_report_loss: AtomicBool,
     /// Whether a caller has claimed the peer's id without proof.
     unproven: AtomicBool,
+    /// The directory id with which an inbound-only peer has proved that it is a member.
+    insider: Mutex<Option<DirectoryId>>,
     /// The hash of the peer's address token, learned by dialling the peer.
     token_hash: Mutex<Option<TokenHash>>,
     removed: AtomicBool,
@@ -140,6 +142,7 @@ impl Peer {
             followed: AtomicBool::new(false),
             may_report_loss: AtomicBool::new(false),
             unproven: AtomicBool::new(false),
+            insider: Mutex::default(),
             token_hash: Mutex::default(),
             removed: AtomicBool::new(false),
             tasks: Mutex::default(),
@@ -200,6 +203,16 @@ impl Peer {
         let Some(token) = AddressToken::read(metadata) else { return false };
         let expected = *self.token_hash.locked();
         expected == Some(token.hash())
+    }
+
+    /// Records that the caller with this `directory` has proved that it is a member. Only streams
+    /// carry that proof, so the caller's other calls are recognised by the directory id.
+    pub(super) fn set_insider(&self, directory: Option<DirectoryId>) {
+        *self.insider.locked() = directory;
+    }
+
+    pub(super) fn was_insider_with(&self, directory: Option<DirectoryId>) -> bool {
+        directory.is_some() && *self.insider.locked() == directory
     }
 
     /// Records that a caller has claimed the peer's id without proof.

@@ -4,9 +4,9 @@
 //! await, or for longer than a look-up.
 //!
 //! An *inbound-only peer* is a node of this cluster that has connected although this member does
-//! not know it as a member. It may be a leader that joined while this member was partitioned, or a
-//! member that connects to a new node. It is not dialled. The core decides which of its messages
-//! are accepted.
+//! not know it as a member, and has proved that it is one. It may be a leader that joined while
+//! this member was partitioned, or a member that connects to a new node. It is not dialled. The
+//! core decides which of its messages are accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +22,7 @@ use super::log::Log;
 use super::peer::Peer;
 use super::queue::Dropped;
 use super::{Config, decode, encode, metadata};
+use crate::net::guesses::Guesses;
 use crate::os::sync::RwLockExt;
 use crate::proto::raft as wire;
 use crate::raft::message::Message;
@@ -40,6 +41,8 @@ pub struct Peers {
     pub counters: Counters,
     /// The limits for log lines.
     pub log: Log,
+    /// Limits the callers that present wrong directory ids.
+    pub(super) guesses: Guesses,
     /// Limits incoming snapshots to one at a time.
     pub receiving: Semaphore,
     by_id: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -57,6 +60,7 @@ impl Peers {
             config,
             counters: Counters::default(),
             log: Log::new(),
+            guesses: Guesses::new(Instant::now()),
             receiving: Semaphore::new(1),
             by_id: RwLock::default(),
             removed: RwLock::default(),
@@ -119,6 +123,11 @@ impl Peers {
         let mut request = self.signed(message);
         metadata::add_receiver_directory(request.metadata_mut(), known);
         request
+    }
+
+    /// The ids of the peers, in ascending order.
+    pub(super) fn ids(&self) -> Vec<NodeId> {
+        self.by_id.read_locked().keys().copied().collect()
     }
 
     pub fn set_reached(&self) {

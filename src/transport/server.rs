@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio_stream::Stream;
 use tonic::metadata::MetadataMap;
@@ -47,9 +47,6 @@ pub struct Service<I, S> {
 struct Caller {
     peer: Arc<Peer>,
     decoder: Decoder,
-    check: ClaimCheck,
-    /// Whether the response may include this member's directory id.
-    reveals_directory: bool,
 }
 
 impl<I: Inbox, S> Service<I, S> {
@@ -74,8 +71,8 @@ impl<I: Inbox, S> Service<I, S> {
         }
         let peer = self.peers.caller(route).map_err(refused)?;
         self.peers.set_reached();
-        let check = self.inbox.verify_claim(&claim(connection, metadata, &peer));
-        if matches!(check, ClaimCheck::Unknown | ClaimCheck::Unproven) {
+        let check = self.check(connection, metadata, &peer);
+        if check == ClaimCheck::Unproven {
             peer.set_unproven();
         }
         let (from, me) = (peer.id, self.peers.config.me);
@@ -85,9 +82,50 @@ impl<I: Inbox, S> Service<I, S> {
             Err(error) => return Err(refused(error)),
         }
         let decoder = Decoder { cluster: self.peers.config.cluster, me, peer: from };
-        let mut reveals_directory = check.may_learn_ours();
-        reveals_directory |= metadata::knows_our_directory(metadata, &self.peers.config);
-        Ok(Caller { peer, decoder, check, reveals_directory })
+        Ok(Caller { peer, decoder })
+    }
+
+    /// Checks the identity that the caller claims. Without credentials or an address token, the
+    /// caller's only evidence is directory ids, so the check counts as a guess.
+    fn check(
+        &self,
+        connection: &PeerConnection,
+        metadata: &MetadataMap,
+        peer: &Peer,
+    ) -> ClaimCheck {
+        let claim = claim(connection, metadata, peer);
+        if claim.is_proven {
+            return self.inbox.verify_claim(&claim);
+        }
+        let mut check = ClaimCheck::Unproven;
+        self.peers.guesses.check(Instant::now(), || {
+            check = self.inbox.verify_claim(&claim);
+            if check == ClaimCheck::Unknown && self.is_insider(metadata, peer) {
+                check = ClaimCheck::Current;
+            }
+            check == ClaimCheck::Current
+        });
+        check
+    }
+
+    /// Whether a caller that is not in the member list knows the directory id of a member, which
+    /// only members do.
+    ///
+    /// Example: member 4 joins and becomes the leader while member 3 is down. Member 3 has no
+    /// address to dial for member 4, but both have met member 1.
+    fn is_insider(&self, metadata: &MetadataMap, peer: &Peer) -> bool {
+        let is_current = |(id, directory)| {
+            let claim = Claim { id, directory: Some(directory), is_member: true, is_proven: false };
+            self.inbox.verify_claim(&claim) == ClaimCheck::Current
+        };
+        let directory = metadata::directory_id(metadata);
+        let is_insider = peer.was_insider_with(directory)
+            || metadata::knows_our_directory(metadata, &self.peers.config)
+            || metadata::met_directories(metadata).any(is_current);
+        if is_insider {
+            peer.set_insider(directory);
+        }
+        is_insider
     }
 
     /// Like [`Self::identify`], but refuses a caller that is not in the member list. Use it for
@@ -98,8 +136,8 @@ impl<I: Inbox, S> Service<I, S> {
         metadata: &MetadataMap,
         route: Option<&wire::Route>,
     ) -> Result<Arc<Peer>, Status> {
-        let Caller { peer, check, decoder, .. } = self.identify(connection, metadata, route)?;
-        if check == ClaimCheck::Current && peer.addr().is_some() {
+        let Caller { peer, decoder } = self.identify(connection, metadata, route)?;
+        if peer.addr().is_some() {
             return Ok(peer);
         }
         let error = decode::Error::NotMember { from: peer.id, me: decoder.me };
@@ -138,7 +176,7 @@ impl<I: Inbox, S> Service<I, S> {
         };
         let reading: Reading = Box::pin(reader.read(inbound));
         let replies = Replies { reading: Some(reading), frames, _guard: guard };
-        metadata::answered(replies, &self.peers.config, caller.reveals_directory)
+        metadata::answered(replies, &self.peers.config)
     }
 }
 
@@ -154,12 +192,12 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
         let (metadata, extensions, frame) = request.into_parts();
         let connection = connection_of(&extensions);
         let sender = connection.address;
-        let Caller { peer, decoder, reveals_directory, .. } =
+        let Caller { peer, decoder } =
             self.identify(&connection, &metadata, frame.route.as_ref())?;
         let message =
             decoder.vote_request(&frame).map_err(|error| refused(&self.peers, sender, error))?;
         let reply = vote(&self.peers, &self.inbox, &peer, message, frame.pre_vote).await?;
-        Ok(metadata::answered(reply, &self.peers.config, reveals_directory))
+        Ok(metadata::answered(reply, &self.peers.config))
     }
 
     async fn append_entries(
@@ -176,9 +214,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
         let peer = &caller.peer;
         let (frames, guard) = match lane {
             Lane::Control => {
-                if caller.check == ClaimCheck::Current
-                    && let Some(introduction) = decode::introduction(&hello)
-                {
+                if let Some(introduction) = decode::introduction(&hello) {
                     let from = peer.id;
                     peer.contact.introduced_as(&introduction.name);
                     self.inbox.deliver(Delivery::Introduced { from, introduction }).await;
@@ -201,7 +237,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
         let connection = connection_of(&extensions);
         let sender = connection.address;
         let header = first(&mut inbound).await?;
-        let Caller { peer, decoder, .. } =
+        let Caller { peer, decoder } =
             self.identify(&connection, &metadata, header.route.as_ref())?;
         if !peer.may_send_snapshots() {
             let (from, me) = (peer.id, decoder.me);

@@ -245,10 +245,12 @@ impl Host {
         let directory = self.directory(from);
         let process = simulator.process(at);
         let check = process.check_sender(from, directory, false).expect("the disk has no faults");
-        if check.may_learn_ours() {
+        if check == ClaimCheck::Current {
             self.revealed.insert(Simulator::id(at), process.directories.own());
         }
         match check {
+            // The transport refuses an unknown caller. The core must withstand it all the same,
+            // because a certificate of the members' CA passes that check.
             ClaimCheck::Current | ClaimCheck::Unknown => {
                 simulator.give(at, Event::Message(message));
             }

@@ -159,8 +159,8 @@ impl Error {
     /// member.
     pub(super) fn of_check(check: ClaimCheck, from: NodeId, me: NodeId) -> Result<(), Self> {
         match check {
-            ClaimCheck::Current | ClaimCheck::Unknown => Ok(()),
-            ClaimCheck::Unproven => Err(Self::NotMet { from, me }),
+            ClaimCheck::Current => Ok(()),
+            ClaimCheck::Unknown | ClaimCheck::Unproven => Err(Self::NotMet { from, me }),
             ClaimCheck::Other => Err(Self::OtherDirectory { from, me }),
             ClaimCheck::Unrecorded => Err(Self::DirectoryUnrecorded { from, me }),
         }

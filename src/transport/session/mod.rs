@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
 use crate::os::timer::sleep_aligned;
@@ -203,8 +203,8 @@ impl<I: Inbox> Outbound<I> {
         let beats = peer.beats.open_with(config.control, hello);
         let forwards = peer.forwards.open_with(config.bulk, encode::forward_hello(route));
         let known = self.inbox.known_directory(peer.id);
-        let beats = self.peers.signed_to(beats, known);
-        let forwards = self.peers.signed_to(forwards, known);
+        let beats = self.opening(beats, known);
+        let forwards = self.opening(forwards, known);
         let streams =
             async { tokio::try_join!(client.append_entries(beats), second.forward(forwards)) };
         let (beat_replies, forward_replies) = self.await_headers(streams).await?;
@@ -214,6 +214,19 @@ impl<I: Inbox> Outbound<I> {
             beat_replies: beat_replies.into_inner(),
             forward_replies: forward_replies.into_inner(),
         })
+    }
+
+    /// Builds the request that opens a stream. `known` is the peer's recorded directory id. Without
+    /// one, the peer may not know this member either, so the request shows the directory ids of
+    /// other members.
+    fn opening<T>(&self, stream: T, known: Option<DirectoryId>) -> Request<T> {
+        let mut request = self.peers.signed_to(stream, known);
+        if known.is_none() {
+            let met = |id| Some((id, self.inbox.known_directory(id)?));
+            let met = self.peers.ids().into_iter().filter_map(met);
+            metadata::add_met_directories(request.metadata_mut(), met);
+        }
+        request
     }
 
     /// Waits for the response headers of streams.
@@ -256,10 +269,10 @@ impl<I: Inbox> Outbound<I> {
     ) -> Result<(), String> {
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
-        // Skip the check if the response has no directory id and none is recorded for the peer. If
-        // an id is recorded, the peer must echo it. A missing echo means that the peer has lost its
-        // data directory (see `metadata`).
         let directory = metadata::directory_id(metadata);
+        // A peer of the previous release names no directory to a caller that it does not know. If
+        // an id is recorded, the peer must echo it: a missing echo means that the peer has lost its
+        // data directory.
         if directory.is_none() && known.is_none() {
             return Ok(());
         }
@@ -398,7 +411,7 @@ impl<I: Inbox> Outbound<I> {
         let hello = encode::append_hello(self.peers.route(peer.id), Lane::Bulk);
         let appends = peer.appends.open_with(config.bulk, hello);
         let known = self.inbox.known_directory(peer.id);
-        let appends = self.peers.signed_to(appends, known);
+        let appends = self.opening(appends, known);
         let replies = self.await_headers(client.append_entries(appends)).await?;
         self.check_directory(replies.metadata(), known)?;
         Ok(replies.into_inner())

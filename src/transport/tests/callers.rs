@@ -1,11 +1,10 @@
-//! Tests of which callers are accepted. Members that prove their identity and inbound-only peers
-//! are accepted. A member that has lost its data directory is refused.
+//! Tests of which callers are accepted. Members that prove their identity are accepted, also as
+//! inbound-only peers. Strangers, and a member that has lost its data directory, are refused.
 
 use tonic::Code;
 
 use super::bare::{Bare, hello};
 use super::*;
-use crate::transport::encode::route;
 
 /// Returns listeners for two members that are not started yet, and their peer table.
 fn two_listeners() -> ([TcpListener; 2], Vec<(NodeId, String)>) {
@@ -69,13 +68,30 @@ fn member_can_still_connect_after_an_impostor_with_its_id_was_refused() {
 }
 
 #[test]
-fn directory_id_is_not_revealed_to_an_unknown_caller() {
-    let ([node1, _], peers) = two_listeners();
-    let node1 = Member::start(1, node1, &peers, Store::default());
+fn unlisted_caller_is_accepted_only_with_the_directory_id_of_a_member() {
+    let (node1, _node2) = pair([Store::default(), Store::default()]);
+    let [own, met] = [1, 2].map(|id| DirectoryId(config(id).directory_id));
+    let wrong = DirectoryId(98);
     Runtime::new().unwrap().block_on(async {
-        let mut bare = Bare::to(&node1, config(9)).await;
-        let stream = bare.open(vec![hello(CLUSTER, 9, 1)]).await.expect("the stream is accepted");
-        assert_eq!(metadata::directory_id(stream.replies.metadata()), None);
+        for (caller, receiver, of_member, is_accepted) in [
+            (7, None, None, false),
+            (7, Some(wrong), Some(wrong), false),
+            (8, Some(own), None, true),
+            (9, None, Some(met), true),
+        ] {
+            let mut bare = Bare::to(&node1, config(caller)).await;
+            let frames = tokio_stream::once(hello(CLUSTER, caller, 1));
+            let mut request = metadata::signed(frames, &config(caller));
+            metadata::add_receiver_directory(request.metadata_mut(), receiver);
+            let shown = of_member.map(|directory| (node(2), directory));
+            metadata::add_met_directories(request.metadata_mut(), shown.into_iter());
+            let named = match bare.client.append_entries(request).await {
+                Ok(response) => Ok(metadata::directory_id(response.metadata())),
+                Err(status) => Err((status.code(), metadata::directory_id(status.metadata()))),
+            };
+            let expected = if is_accepted { Ok(Some(own)) } else { Err((Code::Unavailable, None)) };
+            assert_eq!(named, expected, "{receiver:?} {of_member:?}");
+        }
     });
 }
 
@@ -111,26 +127,6 @@ fn credentials_give_a_members_place_only_to_a_process_that_a_peer_has_dialled() 
     node1.send_until_received(&mut node2, &beat(7));
 }
 
-/// Streams without proof of identity must end, because any host could have opened them in advance
-/// with the id of a future member.
-#[test]
-fn unauthenticated_caller_loses_its_streams_when_it_becomes_a_member() {
-    let ([node1, node2], peers) = two_listeners();
-    let mut node1 = Member::start(1, node1, &peers, Store::default());
-    let mut node2 = Member::start(2, node2, &[], Store::default());
-    node1.send_until_received(&mut node2, &beat(7));
-    let handle = node2.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&node2, config(1)));
-    let waiting =
-        handle.block_on(bare.open(vec![hello(CLUSTER, 1, 2)])).expect("the stream is accepted");
-    node2.transport.update_peers(peers);
-    handle.block_on(waiting.end()).expect("the stream is closed");
-    until("the member is connected", || node2.transport.connected(node(1)));
-    // Empty member 1's inbox, which may hold notifications about the closed streams.
-    while node1.next_within(Duration::from_millis(100)).is_some() {}
-    connect_lanes(&mut node1, &mut node2);
-}
-
 #[test]
 fn peer_refuses_a_known_member_that_returns_with_a_new_data_directory() {
     let (mut node1, addr) = survivor();
@@ -146,15 +142,15 @@ fn peer_refuses_a_known_member_that_returns_with_a_new_data_directory() {
     assert!(!node1.transport.connected(node(2)), "member 1 does not connect to the wiped member");
 }
 
-/// A member that restarts with an empty data directory knows no peers, and so accepts every caller.
-/// The leader that dials it must therefore detect the data loss.
+/// A member that restarts with an empty data directory knows no peers, and recognises no caller.
 #[test]
 fn restarted_member_without_a_peer_list_is_refused_if_it_lost_its_data() {
     let (mut node1, addr) = survivor();
-    let before = node1.transport.counters().refused;
     let emptied = Config { directory_id: 21, ..config(2) };
     let wiped = Member::start_with(emptied, listen_again(addr), &[], Store::default());
-    until("the wiped member is refused", || node1.transport.counters().refused > before);
+    let dials = || node1.transport.counters().dials;
+    let before = dials();
+    until("member 1 dials again and again", || dials() > before + 4);
     wiped.send(1, beat(1));
     assert_eq!(node1.next_within(Duration::from_millis(200)), None, "nothing is delivered");
     assert!(!node1.transport.connected(node(2)));
@@ -170,26 +166,9 @@ fn restarted_member_without_a_peer_list_is_accepted_if_it_kept_its_data() {
 }
 
 #[test]
-fn transport_checks_the_data_directory_id_only_of_callers_that_claim_to_be_members() {
+fn caller_with_a_members_id_needs_that_members_directory_id() {
     let (node1, _node2) = pair([Store::default(), Store::default()]);
-    Runtime::new().unwrap().block_on(async {
-        // This caller claims to be member 2, but lacks member 2's directory id.
-        let mut bare = Bare::to(&node1, Config::new(CLUSTER, node(2))).await;
-        let status = bare.stream(vec![hello(CLUSTER, 2, 1)]).await.unwrap_err();
-        assert_eq!(status.code(), Code::PermissionDenied, "{status}");
-        let vote = wire::VoteRequest {
-            route: Some(route(CLUSTER, node(9), node(1))),
-            term: 1,
-            last: Some(wire::EntryId::default()),
-            ..Default::default()
-        };
-        for directory_id in [98, 99] {
-            let caller = Config { directory_id, ..config(9) };
-            let call = bare.client.request_vote(metadata::signed(vote, &caller));
-            let ended = timeout(Duration::from_millis(300), call).await;
-            assert!(ended.is_err(), "the call must be accepted and wait for a vote: {ended:?}");
-        }
-    });
+    assert_eq!(refusal(&node1, 0).code(), Code::PermissionDenied);
 }
 
 #[test]

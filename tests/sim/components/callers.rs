@@ -60,11 +60,6 @@ pub fn check(seed: u64) -> Result<(), String> {
         if found != expected {
             return Err(format!("{claim:?} was {found:?}, not {expected:?}"));
         }
-        if found.may_learn_ours() != (expected == ClaimCheck::Current) {
-            return Err(format!(
-                "{claim:?}: the local directory id was wrongly revealed or withheld"
-            ));
-        }
         if expected == ClaimCheck::Current {
             known.record(&claim);
         }

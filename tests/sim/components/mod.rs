@@ -73,7 +73,6 @@ pub const CALLERS: &[Mutant] = &[
     Mutant::OldDirectoryCounted,
     Mutant::DirectoryUnchecked,
     Mutant::FirstClaimBelieved,
-    Mutant::DirectoryIdRevealed,
 ];
 
 /// Bugs of a member that lost its disk. They show only if the member is rebuilt from the first log

@@ -185,7 +185,6 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::TargetUnchecked, hostile::non_member_changes_no_state),
     (Mutant::SenderUnchecked, hostile::non_member_changes_no_state),
     (Mutant::DirectoryUnchecked, hostile::non_member_changes_no_state),
-    (Mutant::DirectoryIdRevealed, hostile::non_member_changes_no_state),
     (Mutant::FirstClaimBelieved, hostile::cluster_forms_although_a_host_impersonates_its_members),
     (Mutant::TermUnbounded, hostile::one_forged_message_does_no_lasting_harm),
     (Mutant::IndexUnbounded, hostile::forged_snapshot_cannot_exhaust_indexes),

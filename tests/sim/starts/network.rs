@@ -64,8 +64,8 @@ impl World {
                 continue;
             }
             let known = caller.directories.known(peer);
-            let directory =
-                (check.may_learn_ours() || known == Some(peer_directory)).then_some(peer_directory);
+            let directory = (check == ClaimCheck::Current || known == Some(peer_directory))
+                .then_some(peer_directory);
             let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
             if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
                 caller.survey.on_rejection(peer, None);
