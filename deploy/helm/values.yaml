@@ -44,7 +44,7 @@ persistence:
   # Empty: `global.storageClass`, `global.defaultStorageClass`, or the cluster's default class.
   storageClass: ""
 
-# A password turns authentication on when the cluster is formed. `helm test` logs in with it, so
+# A password turns authentication on, and keeps it on. `helm test` logs in with it, so
 # keep it equal to root's. Without `tls.peer`, it also protects the peer port.
 auth:
   rootPassword: ""

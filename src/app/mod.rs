@@ -45,7 +45,7 @@
 //! | `tasks::load::sample` | samples the load from clients, for the console |
 //! | `trace::Exporter` | sends traces of requests, if there is a collector |
 //! | `publish`, `tasks::memory::purge_periodically` | publishes this member's name and address; returns freed memory to the system |
-//! | `create_root` | turns authentication on in a new cluster, if there is a root password |
+//! | `keep_authentication_on` | turns authentication on, if there is a root password |
 //! | `tasks::metrics_port` | serves probes and metrics on a port of their own, if that is configured |
 //! | `tasks::size::follow` | in a pod, removes the surplus members after a scale-down |
 //! | `tasks::stale_files` | retires etcd's files once the imported store has changed |

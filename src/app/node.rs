@@ -138,6 +138,7 @@ impl Assembly<'_> {
         .with_disk_space(disk_space.clone())
         .with_write_memory(write_memory_bytes(config))
         .with_quota(quota(config))
+        .with_required_authentication(config.root_password.is_some())
         .with_priority(Priority(config.role.priority))
         .with_lag_max(config.role.lag_max)
         .with_revisions(revisions_seen)

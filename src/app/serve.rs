@@ -275,11 +275,10 @@ impl Clients {
         let operations = operations.with_overview(overview.clone());
         let tokens = authentication::tokens(&runtime, config, security.client.clone())?;
         let passwords = authentication::passwords(config)?;
-        let mut operations = operations.with_authentication(tokens, passwords);
-        if let Some(password) = authentication::root_password(config)? {
+        let operations = operations.with_authentication(tokens, passwords);
+        if let Some(password) = root_password(config)? {
             authentication::warn_of_stray_characters(config, &password);
-            operations = operations.awaiting_root();
-            runtime.spawn(operations.clone().create_root(password));
+            runtime.spawn(operations.clone().keep_authentication_on(password));
         }
         guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations, metrics);

@@ -394,7 +394,8 @@ pub static VARIABLES: [Variable; 105] = [
     derived(
         "RAFT_ROOT_PASSWORD",
         "unset",
-        "the password of the user `root`, with which a new cluster turns authentication on",
+        "the password of the user `root`; the member turns authentication on, and serves no \
+         client while it is off",
     )
     .of_kind(Kind::Secret),
     path(

@@ -47,6 +47,8 @@ pub enum Error {
     ReplicaStale,
     /// Authentication is off, so there are no logins.
     AuthDisabled,
+    /// Authentication cannot be turned off, because this member has a root password.
+    AuthRequired,
     /// The user does not exist, or the password is wrong.
     LoginFailed,
     /// The user has no password and cannot log in with one.

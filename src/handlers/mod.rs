@@ -97,8 +97,6 @@ pub struct Server {
     overview: Option<Overview>,
     revision_times: revision_times::RevisionTimes,
     txn_ops_max: usize,
-    /// Set once the user `root` exists, if this member was configured to create it.
-    root_created: Option<Arc<tokio::sync::SetOnce<()>>>,
 }
 
 /// Identifies an open connection.
@@ -148,7 +146,6 @@ impl Server {
             transfers: None,
             overview: None,
             revision_times: revision_times::RevisionTimes::default(),
-            root_created: None,
         }
     }
 

@@ -161,19 +161,6 @@ async fn root_password_guards_a_new_cluster_from_its_first_request() {
 }
 
 #[tokio::test]
-async fn root_password_has_no_effect_on_an_existing_cluster() {
-    let root = directory();
-    let mut launched = Launched::plain(1, &root);
-    launched.start("");
-    launched.client().surely_put("key", "value").await;
-    launched.member.kill();
-    launched.member.set("RAFT_ROOT_PASSWORD", "late");
-    launched.start("");
-    launched.member.logged("the root password has no effect").await;
-    assert_eq!(launched.client().sure_value("key").await, Some(b"value".to_vec()));
-}
-
-#[tokio::test]
 async fn member_applies_a_replicated_transaction_that_exceeds_its_own_max_txn_ops() {
     let root = directory();
     let mut all = [1, 2].map(|number| Launched::plain(number, &root));

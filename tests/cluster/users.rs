@@ -3,8 +3,8 @@
 
 use futures_util::future::join_all;
 use harness::http::Exchange;
-use harness::steps::users::{PUT, done, login, refused, with_users};
-use harness::{Cluster, Options, TIMEOUT};
+use harness::steps::users::{PUT, call, done, login, refused, with_users};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb::AuthenticateRequest;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 
@@ -87,4 +87,38 @@ async fn pending_logins_do_not_hold_oversized_names_or_passwords_in_memory() {
     }
     let grown = cluster.member(1).memory_bytes().saturating_sub(before);
     assert!(grown < (LOGINS * LONG_BYTES / 2) as u64, "{grown} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn root_password_closes_a_cluster_that_began_open_and_keeps_it_closed() {
+    let options = Options::default().long_timeouts().env("RAFT_BCRYPT_COST", "4");
+    let mut cluster = Cluster::start(options).await;
+    done(&mut cluster, 1, "kv/put", "", PUT).await;
+    done(&mut cluster, 1, "auth/user/add", "", r#"{"name":"root","password":"planted"}"#).await;
+    cluster.stop(1).await;
+    cluster.member(1).set("RAFT_ROOT_PASSWORD", "root");
+    cluster.restart(1);
+    let is_closed = async |cluster: &mut Cluster| {
+        eventually("a refusal for lack of a user", async || {
+            let refusal = cluster.client(1).get_local("a").await.expect_err("nobody is served");
+            let is_final = refusal.message().contains("user name is empty");
+            is_final.then_some(()).ok_or_else(|| refusal.to_string())
+        })
+        .await;
+    };
+    is_closed(&mut cluster).await;
+    refused(&mut cluster, 2, "kv/range", "", 400).await;
+
+    let root = login(&mut cluster, 1, "root").await;
+    assert!(done(&mut cluster, 1, "kv/range", &root, PUT).await.contains(r#""count":"1""#));
+    let refusal = call(&mut cluster, 1, "auth/disable", &root, "{}").await.body;
+    assert!(refusal.contains("restart every member without RAFT_ROOT_PASSWORD"), "{refusal}");
+    // Member 2 has no password, so it accepts the command, and member 1 undoes it.
+    done(&mut cluster, 2, "auth/disable", &root, "{}").await;
+    eventually("authentication to be on again", async || {
+        let status = call(&mut cluster, 2, "auth/status", "", "{}").await.body;
+        status.contains(r#""enabled":true"#).then_some(()).ok_or(status)
+    })
+    .await;
+    is_closed(&mut cluster).await;
 }

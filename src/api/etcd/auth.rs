@@ -56,7 +56,7 @@ pub(crate) async fn enable(call: Call, body: Body) -> Result<Body, Status> {
 
 pub(crate) async fn disable(call: Call, body: Body) -> Result<Body, Status> {
     let pb::AuthDisableRequest {} = call.receive(body).await?;
-    let outcome = call.context.server.administer(&call.caller, AuthRequest::Disable).await;
+    let outcome = call.context.server.auth_disable(&call.caller).await;
     respond(&call, outcome, |header, _| pb::AuthDisableResponse { header })
 }
 

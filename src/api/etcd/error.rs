@@ -80,6 +80,11 @@ const fn row(error: Error) -> (Code, &'static str) {
         Error::TooManyPasswords => {
             (Code::ResourceExhausted, "etcdserver: too many passwords to be checked")
         }
+        Error::AuthRequired => (
+            Code::FailedPrecondition,
+            "etcdserver: authentication stays on while the member has a root password: restart \
+             every member without RAFT_ROOT_PASSWORD or RAFT_ROOT_PASSWORD_FILE first",
+        ),
         Error::InvalidToken => (Code::Unauthenticated, "etcdserver: invalid auth token"),
         Error::VerifyOnly => (Code::Unknown, "auth: token signing attempted with verify-only key"),
         Error::CertificateAtGateway => (

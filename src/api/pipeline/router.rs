@@ -231,7 +231,11 @@ impl Shared {
         let uses_json = client == Client::Json;
         ForwardedCall {
             method,
-            client: RealClient { connection: connection.clone().unwrap_or_default(), uses_json },
+            client: RealClient {
+                connection: connection.clone().unwrap_or_default(),
+                uses_json,
+                requires_authentication: self.context.server.handle().requires_authentication(),
+            },
             stopping: self.context.server.health().stopping(),
             serve_again: Box::new(move |request| self.defer(head, request, connection)),
         }

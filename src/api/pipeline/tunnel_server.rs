@@ -13,6 +13,8 @@ use h2::server::SendResponse;
 use http::{Request, Response};
 use http_body::Body as _;
 
+use crate::api::etcd::error::to_status;
+use crate::handlers::Error;
 use crate::net::listener::{ForwardedConnections, STREAM_WINDOW_BYTES};
 use crate::net::tunnel::Tunnel;
 
@@ -54,12 +56,19 @@ pub(super) async fn serve(tunnel: Tunnel, service: ClientService, clients: Forwa
 
 fn start_call(
     request: Request<RecvStream>,
-    reply: SendResponse<Bytes>,
+    mut reply: SendResponse<Bytes>,
     service: &ClientService,
     clients: &ForwardedConnections,
 ) {
     let (mut head, inbound) = request.into_parts();
     let forwarded = take_client(&mut head.headers);
+    // A member with a root password serves nobody while authentication is off, not even through
+    // this member.
+    let is_open = service.multiplexer.server().handle().auth().revision().is_none();
+    if forwarded.requires_authentication && is_open {
+        let is_complete = true;
+        return drop(reply.send_response(to_status(Error::NotReady).into_http(), is_complete));
+    }
     let connection = clients.of(&forwarded);
     let client = connection.client.clone().on_behalf_of(forwarded);
     let (inflow, body) = Inflow::of_request(service.reservation_for(head.uri.path(), &client));

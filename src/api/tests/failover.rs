@@ -129,12 +129,18 @@ async fn only_a_member_that_cannot_serve_gives_its_status_before_root_is_set_up(
     use futures_util::FutureExt;
 
     let anyone = Caller::new(None, handlers::Credentials::None);
-    let ready = member(true).await.server.awaiting_root();
+    let awaiting_root = |server: &Server| {
+        let handle = server.handle().clone().with_required_authentication(true);
+        Server::new(handle, server.response_memory().clone())
+    };
+    let node = member(true).await;
+    let ready = awaiting_root(&node.server);
+    assert!(node.server.is_ready() && !ready.is_ready());
     assert_eq!(ready.authorize_status(&anyone).now_or_never(), None);
     for (state, leads, change) in STATES {
         let node = member(leads).await;
         node.become_unready(change);
-        let server = node.server.awaiting_root();
+        let server = awaiting_root(&node.server);
         assert_eq!(server.authorize_status(&anyone).now_or_never(), Some(Ok(())), "{state}");
         let other_call = server.authorize(&anyone, kv::Access::Administration).now_or_never();
         let expected = server.handle().status().lacks_data.then_some(handlers::Error::NotReady);

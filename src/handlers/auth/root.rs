@@ -1,62 +1,65 @@
-//! Turns authentication on in a new cluster, before any client is served.
+//! Keeps authentication on at a member that has a root password (ADR 63).
 //!
 //! Every member proposes the same steps, and tolerates a step that another member has already done.
-//! Clients are blocked meanwhile, so the store still counts as new until the last step, even after
-//! a restart.
+//! Clients are blocked for as long as authentication is off.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::SetOnce;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use crate::kv::{self, AuthRequest, ROOT, Store};
+use crate::kv::{self, Access, AuthRequest, AuthResponse, ROOT};
 
-use super::super::{Error, Server};
+use super::super::{Error, Outcome, Server};
 use super::Caller;
 
-/// The auth revision after creating the root user and role, and granting the role. A cluster with a
-/// higher auth revision does not count as new. This includes any cluster in which authentication
-/// was turned off again.
-const PREPARED_REVISION: u64 = 4;
 const CLIENT_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How often the member looks whether `auth disable` has succeeded at a member without a password.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// Blocks clients until [`create_root`](Self::create_root) has returned.
-    #[must_use]
-    pub(crate) fn awaiting_root(self) -> Self {
-        Self { root_created: Some(Arc::new(SetOnce::new())), ..self }
-    }
-
-    /// Creates the user `root` and turns authentication on, unless the cluster has been used.
-    pub(crate) async fn create_root(self, password: String) {
-        while self.handle.read_store(is_new).await {
-            match self.enable_with_root(&password).await {
-                Ok(()) => break,
-                Err(error) => debug!(?error, "could not turn authentication on yet; retrying"),
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        if self.handle.auth().revision().is_none() {
-            warn!(
-                "authentication is off, and the root password has no effect: it applies only to a \
-                 new cluster. `etcdctl auth enable` turns authentication on"
-            );
-        }
-        if let Some(created) = &self.root_created {
-            // `set` cannot fail, because nothing else sets `root_created`.
-            let _ = created.set(());
+    /// Turns authentication on whenever it is off, with `password` as root's. Never returns.
+    pub(crate) async fn keep_authentication_on(self, password: String) {
+        let mut has_warned = false;
+        loop {
+            let pause = match self.enable_with_root(&password).await {
+                Ok(()) => CHECK_INTERVAL,
+                Err(Error::Kv(kv::Error::NoSpace)) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        warn!(
+                            "this member serves no client, because the cluster has no room for \
+                             the user root: raise RAFT_QUOTA_BYTES or free the disk. If the alarm \
+                             NOSPACE stays, clear it at a member without the root password"
+                        );
+                    }
+                    CHECK_INTERVAL
+                }
+                Err(error) => {
+                    debug!(?error, "could not turn authentication on yet; retrying");
+                    RETRY_PAUSE
+                }
+            };
+            sleep(pause).await;
         }
     }
 
     async fn enable_with_root(&self, password: &str) -> Result<(), Error> {
-        // Catch up first: until then, an empty member of an existing cluster also looks new.
+        if !self.handle.awaits_authentication() {
+            return Ok(());
+        }
+        // Catch up first: this member may not know yet that authentication is on.
         self.handle.read_index().await?;
-        if !self.handle.read_store(is_new).await {
+        if !self.handle.awaits_authentication() {
             return Ok(());
         }
         let (member, root) = (Caller::member(), || ROOT.to_owned());
+        if self.has_other_password(password).await? {
+            // Anyone could set that password while authentication was off. Unlike a change of the
+            // password, the deletion fails if authentication has been turned on meanwhile.
+            self.administer(&member, AuthRequest::UserDelete { name: root() }).await?;
+            info!("root had another password while authentication was off, and is created anew");
+        }
         ignore_already_exists(
             self.user_add(&member, root(), Some(password.to_owned())).await.map(drop),
         )?;
@@ -69,27 +72,42 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until the setup of `root` is done. Fails with an error that makes clients try another
-    /// member.
-    pub(in super::super) async fn wait_for_root(&self) -> Result<(), Error> {
-        let Some(created) = self.root_created.as_ref().filter(|created| !created.initialized())
-        else {
-            return Ok(());
+    /// Whether the user `root` exists, and does not have `password`.
+    async fn has_other_password(&self, password: &str) -> Result<bool, Error> {
+        let Some(root) = self.handle.read_store(|store| store.auth().credential(ROOT)).await else {
+            return Ok(false);
         };
+        Ok(!self.passwords.verify(None, password.to_owned(), Some(root.password_hash)).await?)
+    }
+
+    /// Turns authentication off, unless this member would turn it on again.
+    pub(crate) async fn auth_disable(
+        &self,
+        caller: &Caller,
+    ) -> Result<Outcome<AuthResponse>, Error> {
+        if self.handle.requires_authentication() {
+            let _ = self.authorize(caller, Access::Administration).await?;
+            return Err(Error::AuthRequired);
+        }
+        self.administer(caller, AuthRequest::Disable).await
+    }
+
+    /// Waits while this member has a root password and authentication is off. Fails with an error
+    /// that makes clients try another member.
+    pub(in super::super) async fn wait_for_root(&self) -> Result<(), Error> {
+        if !self.handle.awaits_authentication() {
+            return Ok(());
+        }
         self.refuse_without_data()?;
         self.require_leader()?;
+        let enabled = async {
+            while self.handle.awaits_authentication() {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
         // Boxed, so that the future of every request stays small.
-        let waited = Box::pin(tokio::time::timeout(CLIENT_WAIT, created.wait())).await;
-        waited.map(drop).map_err(|_| Error::NotReady)
+        Box::pin(timeout(CLIENT_WAIT, enabled)).await.map_err(|_| Error::NotReady)
     }
-}
-
-/// Whether the cluster is unused: it has no key history and no leases, authentication is off, and
-/// at most the root user and role have been set up.
-fn is_new(store: &Store) -> bool {
-    let auth = store.auth();
-    let is_empty = store.revision() == 1 && store.lease_count() == 0;
-    is_empty && !auth.is_enabled() && auth.revision() <= PREPARED_REVISION
 }
 
 fn ignore_already_exists(step: Result<(), Error>) -> Result<(), Error> {

@@ -49,6 +49,9 @@ pub(crate) struct ForwardedClient {
     /// See [`ClientConnection::certificate_name`].
     pub(crate) certificate_name: Option<String>,
     pub(crate) uses_json: bool,
+    /// Whether the forwarding member serves clients only while authentication is on.
+    #[serde(default)]
+    pub(crate) requires_authentication: bool,
 }
 
 impl Default for ClientConnection {

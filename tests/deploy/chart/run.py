@@ -389,13 +389,11 @@ def waiting_pod_stops_on_request(space: Namespace) -> None:
     space.kubectl(f"wait --for=delete namespace/{space.namespace} --timeout=2m")
 
 
-def late_password_is_reported_until_it_counts(space: Namespace) -> None:
+def late_password_turns_authentication_on(space: Namespace) -> None:
     assert "Authentication is off" in space.helm("install", "--set=replicas=1")
     space.begin(1)
-    assert "authentication is still off" in space.helm("upgrade", "--set=auth.rootPassword=late")
+    assert "Authentication is off" not in space.helm("upgrade", "--set=auth.rootPassword=late")
     space.has(1)
-    assert "authentication is off" in space.release("test store --logs", succeeds=False)
-    space.enable_authentication("late")
     space.helm_test()
 
 
@@ -608,7 +606,7 @@ TESTS = [
     waiting_pod_stops_on_request,
     reinstallation_continues_with_all_claims,
     too_few_replicas_wait_for_kept_claims,
-    late_password_is_reported_until_it_counts,
+    late_password_turns_authentication_on,
     pods_that_helm_does_not_know_join_no_cluster,
     manifests_grow_only_with_the_documented_patch,
     single_bitnami_volume_is_migrated,

@@ -42,6 +42,7 @@ pub(in super::super) struct Upstream {
 pub(in super::super) struct RealClient {
     pub(in super::super) connection: ClientConnection,
     pub(in super::super) uses_json: bool,
+    pub(in super::super) requires_authentication: bool,
 }
 
 impl RealClient {
@@ -51,6 +52,7 @@ impl RealClient {
             connection: self.connection.id(),
             certificate_name: self.connection.certificate_name().map(|name| name.to_string()),
             uses_json: self.uses_json,
+            requires_authentication: self.requires_authentication,
         }
     }
 }

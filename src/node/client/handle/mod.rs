@@ -75,6 +75,7 @@ pub struct Handle<S = SharedStore> {
     space: Space,
     revisions: watch::Receiver<i64>,
     auth: kv::AuthSwitch,
+    requires_authentication: bool,
     figures: kv::StoreFigures,
     timeline: Timeline,
     load: LoadHistory,
@@ -121,6 +122,7 @@ impl Handle {
             space: Space::new(Quota::fixed(limits.quota_bytes), figures.clone()),
             revisions,
             auth,
+            requires_authentication: false,
             figures,
             timeline: Timeline::default(),
             load: LoadHistory::default(),
@@ -162,6 +164,11 @@ impl Handle {
     pub(crate) fn with_quota(mut self, quota: Quota) -> Self {
         self.space.quota = quota;
         self
+    }
+
+    /// Sets whether the member serves clients only while authentication is on.
+    pub(crate) fn with_required_authentication(self, requires_authentication: bool) -> Self {
+        Self { requires_authentication, ..self }
     }
 
     pub(crate) fn with_priority(self, priority: Priority) -> Self {
@@ -290,6 +297,7 @@ impl<S> Handle<S> {
             space: self.space.clone(),
             revisions: self.revisions.clone(),
             auth: self.auth.clone(),
+            requires_authentication: self.requires_authentication,
             figures: self.figures.clone(),
             timeline: self.timeline.clone(),
             load: self.load.clone(),

@@ -26,10 +26,20 @@ impl<S> Handle<S> {
             });
         }
         let refuses_writes = || self.figures.forbids_changes() || status.replica && self.is_stale();
-        if status.ready && refuses_writes() {
+        if status.ready && (refuses_writes() || self.awaits_authentication()) {
             return Arc::new(Status { ready: false, ..(*status).clone() });
         }
         status
+    }
+
+    /// Whether the member serves clients only while authentication is on.
+    pub(crate) fn requires_authentication(&self) -> bool {
+        self.requires_authentication
+    }
+
+    /// Whether the member serves no client now, because authentication is off.
+    pub(crate) fn awaits_authentication(&self) -> bool {
+        self.requires_authentication && self.auth.revision().is_none()
     }
 
     /// Subscribes to status changes other than indexes and counts. Do not subscribe per client,
