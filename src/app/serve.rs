@@ -35,7 +35,7 @@ use crate::raft::Attributes;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::round::Token;
-use crate::start::security::Security;
+use crate::start::security::{Security, root_password};
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::metrics::{Metrics, Task};
 use crate::telemetry::trace::Tracer;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::config::{Endpoint, NodeConfig};
+use crate::config::{Endpoint, NodeConfig, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::os::threads::start_thread;
@@ -22,6 +22,9 @@ use super::pod;
 /// How often the TLS files and the root password are polled for changes. A changed TLS file takes
 /// effect at the second poll that sees it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The maximum password length that bcrypt supports.
+const PASSWORD_BYTES_MAX: usize = 72;
 
 /// How both ports and all outgoing connections are secured. Clones share the certificates.
 #[derive(Clone, Debug)]
@@ -144,6 +147,26 @@ fn own_hosts(config: &NodeConfig) -> Vec<String> {
     hosts.into_iter().map(str::to_owned).collect()
 }
 
+/// Reads the password in `RAFT_ROOT_PASSWORD` or its file.
+pub(crate) fn root_password(config: &NodeConfig) -> Result<Option<String>, StartError> {
+    let (variable, password) = match &config.root_password {
+        None => return Ok(None),
+        Some(RootPassword::Text(text)) => (ROOT_PASSWORD, text.clone()),
+        Some(RootPassword::File(path)) => {
+            let text = std::fs::read_to_string(path).map_err(|error| StartError::File {
+                variable: ROOT_PASSWORD_FILE,
+                why: format!("{} cannot be read: {error}", path.display()),
+            })?;
+            (ROOT_PASSWORD_FILE, text.trim_end_matches(['\r', '\n']).to_owned())
+        }
+    };
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        let why = format!("the password must have 1 to {PASSWORD_BYTES_MAX} bytes");
+        return Err(StartError::File { variable, why });
+    }
+    Ok(Some(password))
+}
+
 fn read_secret(file: &Path) -> Result<PeerSecret, tls::Faults> {
     let fault = |what: String| tls::Faults::of("RAFT_PEER_SECRET_FILE", file, what);
     let text = std::fs::read(file).map_err(|error| fault(format!("cannot be read: {error}")))?;
@@ -226,7 +249,7 @@ pub(crate) fn warn_of_open_ports(config: &NodeConfig) {
     let is_guarded = verifies_peers || config.peer_secret_file.is_some();
     for address in [&config.peer_listen].into_iter().chain(&config.more_peer_listen) {
         if !is_guarded && !address.ip().is_loopback() {
-            let risk = "can join or disturb the cluster";
+            let risk = "can disturb the cluster, and join it while clients need no credentials";
             open.push(format!("whoever can connect to {} {risk}", place(address)));
         }
     }

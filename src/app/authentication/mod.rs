@@ -24,6 +24,7 @@ use crate::os::sync::MutexExt;
 use crate::os::threads::{SystemError, off_loop, start_thread};
 use crate::output::log;
 use crate::start::StartError;
+use crate::start::security::root_password;
 use crate::transport::PeerClient;
 
 use clocks::Clocks;
@@ -31,9 +32,6 @@ use clocks::Clocks;
 /// Maximum number of passwords queued for hashing or checking. It is large because all clients of a
 /// large site may start at once, and etcd's clients do not retry a refused login.
 pub(super) const PASSWORDS_MAX: usize = 4096;
-
-/// The maximum password length that bcrypt supports.
-const PASSWORD_BYTES_MAX: usize = 72;
 
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
@@ -59,25 +57,6 @@ pub(super) fn faults(config: &NodeConfig) -> Vec<String> {
 pub(super) fn faults_of_secrets(config: &NodeConfig) -> Vec<String> {
     let checked = [configured_tokens(config).map(drop), root_password(config).map(drop)];
     checked.into_iter().filter_map(Result::err).map(|fault| fault.to_string()).collect()
-}
-
-pub(super) fn root_password(config: &NodeConfig) -> Result<Option<String>, StartError> {
-    let (variable, password) = match &config.root_password {
-        None => return Ok(None),
-        Some(RootPassword::Text(text)) => (ROOT_PASSWORD, text.clone()),
-        Some(RootPassword::File(path)) => {
-            let text = fs::read_to_string(path).map_err(|error| StartError::File {
-                variable: ROOT_PASSWORD_FILE,
-                why: format!("{} cannot be read: {error}", path.display()),
-            })?;
-            (ROOT_PASSWORD_FILE, text.trim_end_matches(['\r', '\n']).to_owned())
-        }
-    };
-    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-        let why = format!("the password must have 1 to {PASSWORD_BYTES_MAX} bytes");
-        return Err(StartError::File { variable, why });
-    }
-    Ok(Some(password))
 }
 
 /// Warns if root's password has characters that a person would not type. They are not trimmed,

@@ -63,6 +63,13 @@ impl PodAddress {
         format!("{}.{}:{}", self.name_of(ordinal), self.domain, self.port).parse().ok()
     }
 
+    /// Whether `address` is exactly that of a pod of the set. Unlike [`Self::ordinal_of`], this
+    /// compares the whole name, because another suffix may lead to any host.
+    pub(crate) fn is_sibling(&self, address: &HostPort) -> bool {
+        let ordinal = self.ordinal_of(address.as_str());
+        ordinal.and_then(|ordinal| self.sibling(ordinal)).as_ref() == Some(address)
+    }
+
     /// The host name of the Service `SET-SUFFIX`, in the pod's namespace.
     pub(crate) fn service(&self, suffix: &str) -> String {
         let namespace = self.domain.find('.').map_or("", |dot| &self.domain[dot..]);
@@ -146,6 +153,20 @@ mod tests {
     fn read(changes: &[(&str, &str)]) -> Result<NodeConfig, Vec<String>> {
         let read = NodeConfig::from_pairs(POD.iter().chain(changes).copied());
         read.map_err(|faults| faults.iter().map(|fault| fault.variable.clone()).collect())
+    }
+
+    #[test]
+    fn only_the_whole_address_of_a_pod_is_a_siblings() {
+        let pod = read(&[]).unwrap().pod.unwrap();
+        for (address, is_sibling) in [
+            ("my-store-7.members.apps.svc:5001", true),
+            ("my-store-7.members.apps.svc.example.com:5001", false),
+            ("my-store-7.members.other.svc:5001", false),
+            ("my-store-7.members.apps.svc:5002", false),
+            ("other-7.members.apps.svc:5001", false),
+        ] {
+            assert_eq!(pod.address.is_sibling(&address.parse().unwrap()), is_sibling, "{address}");
+        }
     }
 
     #[test]
