@@ -18,14 +18,13 @@ mod tests;
 
 use std::sync::Arc;
 
-use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
 use crate::handlers::{MESSAGE_BYTES_MAX, Membership, Server};
-use crate::net::dial::Dialer;
+use crate::node::NoStore;
 use crate::proto;
 use crate::proto::node::node_registration_server::NodeRegistrationServer;
 use crate::proto::raft::diagnostics_server::DiagnosticsServer;
@@ -35,7 +34,7 @@ use crate::proto::raft::membership_server::MembershipServer;
 use crate::proto::raft::replicas_server::ReplicasServer;
 use crate::telemetry::metrics::{RpcName, Rpcs};
 
-use peer::call_back::CallBack;
+use peer::membership::Guards;
 use pipeline::methods;
 
 pub use crate::net::listener::ClientConnection;
@@ -191,34 +190,27 @@ pub fn rpc_names() -> impl Iterator<Item = RpcName> {
 }
 
 /// Adds the remaining services of the peer port to `services`, which already holds those of the
-/// Raft transport. `dialer` is the transport's dialer.
-pub fn peer_routes(
-    membership: Membership,
-    dialer: Dialer,
+/// Raft transport.
+pub(crate) fn peer_routes(
+    membership: Membership<NoStore>,
+    guards: Guards,
     request_vote: RequestVote,
     services: Routes,
 ) -> Routes {
-    let call_back = CallBack::new(dialer, MetadataMap::new(), [].into());
-    peer_routes_of(membership, call_back, request_vote, services)
-}
-
-/// Like [`peer_routes`], but also accepts the consensus thread's handle, which has no store.
-pub(crate) fn peer_routes_of<S>(
-    membership: Membership<S>,
-    call_back: CallBack,
-    request_vote: RequestVote,
-    services: Routes,
-) -> Routes {
-    let membership = membership.without_store();
-    let (handle, dialer) = (membership.handle().clone(), call_back.dialer.clone());
-    let joins = Arc::new(peer::membership::MembershipService::new(membership.clone(), call_back));
+    let handle = membership.handle().clone();
+    let (callers, dialer) = (guards.callers.clone(), guards.call_back.dialer.clone());
+    let joins = Arc::new(peer::membership::MembershipService::new(membership, guards));
     let services = services
-        .add_service(peer::leader::LeaderService::server(handle.clone()))
-        .add_service(peer::leadership::LeadershipService::server(handle.clone(), dialer))
-        .add_service(peer::diagnostics::DiagnosticsService::server(handle.clone()))
+        .add_service(peer::leader::LeaderService::server(handle.clone(), callers.clone()))
+        .add_service(peer::leadership::LeadershipService::server(
+            handle.clone(),
+            callers.clone(),
+            dialer,
+        ))
+        .add_service(peer::diagnostics::DiagnosticsService::server(handle.clone(), callers))
         .add_service(MembershipServer::from_arc(Arc::clone(&joins)))
-        .add_service(ReplicasServer::from_arc(joins))
-        .add_service(peer::registration::Registration::server(membership, request_vote))
+        .add_service(ReplicasServer::from_arc(Arc::clone(&joins)))
+        .add_service(peer::registration::Registration::server(joins, request_vote))
         .add_service(health::HealthService::server(handle, PEER_SERVICES, None));
     let services = with_reflection(services, proto::PEER_DESCRIPTORS, PEER_SERVICES);
     let receive = axum::middleware::map_request(peer::limits::receive);

@@ -12,8 +12,6 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::api;
-use crate::api::peer::call_back::CallBack;
-use crate::config::NodeConfig;
 use crate::handlers::{LeaderCalls, PeerContact, PeerReports, TransferCalls};
 use crate::net::tunnel::Tunnel;
 use crate::node::status::conditions::Conditions;
@@ -25,7 +23,7 @@ use crate::node::{
 use crate::proto::CONDITIONS_KEY;
 use crate::proto::raft as wire;
 use crate::raft::{Index, NodeId, Term};
-use crate::transport::{Drain, LeaseReply, PeerCalls, PeerClient, PeerCounts};
+use crate::transport::{Drain, LeaseReply, PeerCalls, PeerCounts};
 
 /// Calls other members through the transport. Calls fail until the transport has started.
 pub(super) struct CallsByTransport(Arc<OnceLock<PeerCalls>>);
@@ -55,12 +53,6 @@ pub(super) async fn answer(
     if let Ok(Ok(times)) = times.await {
         peer.send(api::lease_times(times));
     }
-}
-
-/// Creates the caller of applicants, which dials the same addresses as the transport.
-pub(super) fn call_back(config: &NodeConfig, client: &PeerClient) -> CallBack {
-    let overrides = config.peer_overrides.iter().map(|peer| (peer.id.into(), peer.addr.clone()));
-    CallBack::new(client.dialer.clone(), client.metadata(), overrides.collect())
 }
 
 /// Creates the callback that drains this member when a peer is about to remove it.

@@ -18,6 +18,7 @@ use crate::api;
 use crate::api::ClientConnection;
 use crate::api::admin;
 use crate::api::gateway;
+use crate::api::peer::membership::Guards;
 use crate::config::{AutoCompaction, Endpoint, NodeConfig};
 use crate::handlers;
 use crate::net::dial;
@@ -42,9 +43,10 @@ use crate::telemetry::trace::Tracer;
 use crate::transport;
 use crate::transport::PeerCalls;
 
+use super::authentication::guards;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::host::Host;
-use super::peer_calls::{CallsByTransport, call_back, drain_of};
+use super::peer_calls::{CallsByTransport, drain_of};
 use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
@@ -116,10 +118,11 @@ impl Consensus {
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
         let remedies = Remedies::new(config, identity);
         let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
+        let admission = guards::admission(config, identity, handle);
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
         let token_hash = Token::of(config, identity).map(|token| token.0);
-        let call_back = call_back(config, &client);
+        let call_back = guards::call_back(config, &client);
         let has_archive = config.archiving.is_some();
         let lateness = lateness(config, &driver.metrics);
         let (end, ended) = oneshot::channel();
@@ -135,7 +138,8 @@ impl Consensus {
                     directories: Arc::clone(&directories),
                     client: client.clone(),
                 };
-                let (surveys, links) = survey::start(survey, member);
+                let callers = guards::callers(handle.status().node_id, &directories);
+                let (surveys, links) = survey::start(survey, member, callers.clone());
                 let inbox = DriverInbox::new(
                     messages,
                     members.clone(),
@@ -159,7 +163,8 @@ impl Consensus {
                 let votes = inbox.clone().vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
                 let routes = routes.add_service(tunnels);
-                let routes = api::peer_routes_of(membership, call_back, votes, routes);
+                let guards = Guards { callers, admission, call_back };
+                let routes = api::peer_routes(membership, guards, votes, routes);
                 let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::net::address::HostPort;
-use crate::node::{Handle, Member, NoStore, RequestError, SharedStore, clock};
+use crate::node::{Handle, Member, RequestError, SharedStore, clock};
 use crate::raft::{
     Change, ChangeError, Configuration, DirectoryId, NodeId, REPLICAS_MAX, TargetRole, Term,
     is_current,
@@ -63,9 +63,20 @@ pub enum Registered {
     Added,
 }
 
+/// Whether a node that is no member yet may become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewMember {
+    /// The node may add itself.
+    Admitted,
+    /// The node joins only if it has been added.
+    Refused,
+}
+
 /// Why a node was not registered.
 #[derive(Debug)]
 pub enum NotRegistered {
+    /// The node is no member, and may not add itself.
+    NotAdded,
     /// The node's id belongs to a member at another address.
     IdInUse {
         /// The requested id.
@@ -114,13 +125,6 @@ impl<S> Membership<S> {
 
     pub(crate) fn token_hash(&self) -> Option<u64> {
         self.token_hash
-    }
-
-    /// Returns these membership operations without access to the store, for use on the consensus
-    /// thread.
-    pub(crate) fn without_store(self) -> Membership<NoStore> {
-        let Self { handle, known_directory, token_hash } = self;
-        Membership { handle: handle.without_store(), known_directory, token_hash }
     }
 
     /// The handle of the local node.
@@ -192,6 +196,7 @@ impl<S> Membership<S> {
         id: NodeId,
         address: &HostPort,
         replaces: Option<NodeId>,
+        new_member: NewMember,
     ) -> Result<Registered, NotRegistered> {
         let changes = |config: &Configuration| {
             // If the member to replace was removed already, the new one is only added.
@@ -199,7 +204,7 @@ impl<S> Membership<S> {
             let (address, role) = (address.to_string(), TargetRole::Voter { replaces });
             Ok(vec![Change::Add { id, address, role }])
         };
-        self.register_by(id, address, changes).await
+        self.register_by(id, address, new_member, changes).await
     }
 
     /// Like [`register`](Self::register), but adds a replica. An existing member keeps its role.
@@ -207,6 +212,7 @@ impl<S> Membership<S> {
         &self,
         id: NodeId,
         address: &HostPort,
+        new_member: NewMember,
     ) -> Result<Registered, NotRegistered> {
         let changes = |config: &Configuration| {
             // Check the replica limit here too: a leader of an earlier release does not enforce it.
@@ -215,13 +221,14 @@ impl<S> Membership<S> {
             }
             Ok(Change::add_replica(id, address.to_string()))
         };
-        self.register_by(id, address, changes).await
+        self.register_by(id, address, new_member, changes).await
     }
 
     async fn register_by(
         &self,
         id: NodeId,
         address: &HostPort,
+        new_member: NewMember,
         changes: impl Fn(&Configuration) -> Result<Vec<Change>, NotRegistered>,
     ) -> Result<Registered, NotRegistered> {
         let mut tries = 0;
@@ -240,6 +247,9 @@ impl<S> Membership<S> {
             }
             if let Some(member) = self.list().iter().find(|member| member.peer_addr == *address) {
                 return Err(NotRegistered::AddressInUse(member.id));
+            }
+            if new_member == NewMember::Refused {
+                return Err(NotRegistered::NotAdded);
             }
             match self.change_when_ready(changes(&config)?).await {
                 Err(RequestError::Change(ChangeError::Exists | ChangeError::TooMany))

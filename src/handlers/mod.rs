@@ -51,7 +51,9 @@ pub(crate) use lease::lease_ttl_min_s;
 pub use lease::{LEASE_TTL_MIN_S, LeaderCalls, LeaseAnswer, LeaseBatcher, LeaseDetails};
 pub use maintenance::MemberStatus;
 pub(crate) use maintenance::TransferCalls;
-pub use members::{KnownDirectory, LostDirectory, Membership, NotRegistered, Registered};
+pub use members::{
+    KnownDirectory, LostDirectory, Membership, NewMember, NotRegistered, Registered,
+};
 pub(crate) use overview::Outage;
 pub use overview::{ClusterView, MemberView, Overview, PeerContact, PeerReports};
 pub use range_stream::{RangeChunk, RangeStream};

@@ -57,6 +57,10 @@ pub enum Why {
     OtherAddress(NodeId),
     /// The cluster has called the address that the node claims, and has not reached the node there.
     NotAtAddress,
+    /// The cluster admits a new member only after `etcdctl member add`.
+    NotAdded,
+    /// Like `NotAdded`, but root's password would do too.
+    NoRootPassword,
     /// The member with this id already has the requested address.
     AddressInUse(NodeId),
     /// Any other permanent refusal. The text says what to do.

@@ -25,7 +25,7 @@ const CALLS_MAX: usize = 64;
 /// three together.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A join request that would take a member's place.
+/// The id and the address that a join request claims.
 pub(super) struct Claim<'a> {
     pub(super) id: NodeId,
     pub(super) address: &'a HostPort,
@@ -59,14 +59,14 @@ impl CallBack {
         survey::exchange(channel, self.credentials.clone(), own).await
     }
 
-    /// Returns who has answered at the claimed address, if the applicant is admitted. `own` is the
-    /// inquiry with which this member introduces itself.
+    /// Checks that the applicant answers at the claimed address. `own` is the inquiry with which
+    /// this member introduces itself.
     pub(super) async fn check(
         &self,
         handle: &Handle<NoStore>,
         own: Report,
         claim: &Claim<'_>,
-    ) -> Result<Occupant, Status> {
+    ) -> Result<(), Status> {
         let busy = |_| Status::unavailable("too many applicants are being called back");
         let _permit = self.calls.try_acquire().map_err(busy)?;
         let Claim { id, directory, .. } = *claim;
@@ -77,16 +77,11 @@ impl CallBack {
 
         let caller = claim.extensions.get::<PeerConnection>().and_then(|from| from.address);
         let caller = caller.map(|from| from.ip().to_canonical().to_string()).unwrap_or_default();
-        let application = Application { id, directory, is_listening: token.is_some(), caller };
+        let application = Application { id, directory, caller };
         if handle.conditions().refused_applicants.admits(application, occupant, clock::unix_ms()) {
-            return Ok(occupant);
+            return Ok(());
         }
         let why = match (occupant, answer) {
-            (Occupant::Nobody, _) if token.is_none() => {
-                "another process has answered there before. If this machine has a copy of that \
-                 member's settings, stop this process. Otherwise restart it"
-                    .to_owned()
-            }
             (Occupant::Nobody, Err(status)) => status.message().to_owned(),
             _ => "another process answers there".to_owned(),
         };

@@ -11,7 +11,7 @@ use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::telemetry::times::{EntryTime, Interval};
 
-use super::leader;
+use super::callers::Callers;
 
 /// Maximum number of log entries whose timings one call may request. Genuine members stay within
 /// this limit.
@@ -20,11 +20,12 @@ const ENTRIES_MAX: usize = 4096;
 /// Implements `raft.v1.Diagnostics`.
 pub(crate) struct DiagnosticsService {
     handle: Handle<NoStore>,
+    callers: Callers,
 }
 
 impl DiagnosticsService {
-    pub(crate) fn server(handle: Handle<NoStore>) -> DiagnosticsServer<Self> {
-        DiagnosticsServer::new(Self { handle })
+    pub(crate) fn server(handle: Handle<NoStore>, callers: Callers) -> DiagnosticsServer<Self> {
+        DiagnosticsServer::new(Self { handle, callers })
     }
 }
 
@@ -34,8 +35,8 @@ impl Diagnostics for DiagnosticsService {
         &self,
         request: Request<wire::ReportRequest>,
     ) -> Result<Response<wire::ReportReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        leader::check(&self.handle, &extensions, request.route)?;
+        let (metadata, extensions, request) = request.into_parts();
+        self.callers.check_route(&self.handle, &metadata, &extensions, request.route)?;
         let samples = self.handle.load().counted_after(request.samples_after_ms);
         let report = self.handle.report();
         let conditions = serde_json::to_vec(&report.conditions).expect("plain data serializes");
@@ -48,8 +49,8 @@ impl Diagnostics for DiagnosticsService {
         &self,
         request: Request<wire::EntryTimesRequest>,
     ) -> Result<Response<wire::EntryTimesReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        leader::check(&self.handle, &extensions, request.route)?;
+        let (metadata, extensions, request) = request.into_parts();
+        self.callers.check_route(&self.handle, &metadata, &extensions, request.route)?;
         let asked = &request.indexes[..request.indexes.len().min(ENTRIES_MAX)];
         let entries = self.handle.entry_times().of(asked).into_iter().map(entry_time).collect();
         Ok(Response::new(wire::EntryTimesReply { entries }))

@@ -1,6 +1,6 @@
 //! `raft.v1.Leader` on the peer port: requests of other members to the leader.
 
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::api::etcd::error::to_status;
 use crate::kv::LeaseId;
@@ -8,7 +8,7 @@ use crate::node::{Handle, LeaseRequest, LeaseTime, NoStore};
 use crate::proto::raft as wire;
 use crate::proto::raft::leader_server::{Leader, LeaderServer};
 
-use super::callers;
+use super::callers::Callers;
 
 /// Maximum number of lease requests in one call. Genuine members stay within this limit.
 const QUESTIONS_MAX: usize = 4096;
@@ -16,33 +16,12 @@ const QUESTIONS_MAX: usize = 4096;
 /// Implements `raft.v1.Leader`.
 pub(crate) struct LeaderService {
     handle: Handle<NoStore>,
+    callers: Callers,
 }
 
 impl LeaderService {
-    pub(crate) fn server(handle: Handle<NoStore>) -> LeaderServer<Self> {
-        LeaderServer::new(Self { handle })
-    }
-}
-
-/// Refuses a call that is meant for another member or cluster, or whose caller claims a false
-/// member id.
-pub(crate) fn check(
-    handle: &Handle<NoStore>,
-    extensions: &Extensions,
-    route: Option<wire::Route>,
-) -> Result<(), Status> {
-    let status = handle.status();
-    let meant = |route: &wire::Route| {
-        (route.cluster, route.to) == (status.cluster_id, status.node_id.get())
-    };
-    match route.filter(meant) {
-        Some(route) => {
-            let address = || callers::address_of(handle, route.from);
-            callers::check_caller(extensions, route.from, address)
-        }
-        None => Err(Status::invalid_argument(format!(
-            "the request is addressed to another member or cluster: {route:?}"
-        ))),
+    pub(crate) fn server(handle: Handle<NoStore>, callers: Callers) -> LeaderServer<Self> {
+        LeaderServer::new(Self { handle, callers })
     }
 }
 
@@ -52,9 +31,9 @@ impl Leader for LeaderService {
         &self,
         request: Request<wire::LeaseTimesRequest>,
     ) -> Result<Response<wire::LeaseTimesReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
+        let (metadata, extensions, request) = request.into_parts();
         let wire::LeaseTimesRequest { route, questions } = request;
-        check(&self.handle, &extensions, route)?;
+        self.callers.check_route(&self.handle, &metadata, &extensions, route)?;
         if questions.len() > QUESTIONS_MAX {
             return Err(Status::invalid_argument(format!(
                 "the call contains more than {QUESTIONS_MAX} lease requests"

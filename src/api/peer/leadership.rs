@@ -2,7 +2,7 @@
 //! it is the preferred leader or on behalf of an operator.
 //!
 //! The leader first calls the member back at its registered address to confirm the request, because
-//! without TLS any host can claim to be that member.
+//! a clone of that member has the same credentials.
 
 use tonic::{Request, Response, Status};
 
@@ -16,17 +16,22 @@ use crate::proto::raft as wire;
 use crate::proto::raft::leadership_server::{Leadership, LeadershipServer};
 use crate::raft::NodeId;
 
-use super::{callers, leader};
+use super::callers::{self, Callers};
 
 /// Implements `raft.v1.Leadership`.
 pub(crate) struct LeadershipService {
     handle: Handle<NoStore>,
+    callers: Callers,
     dialer: Dialer,
 }
 
 impl LeadershipService {
-    pub(crate) fn server(handle: Handle<NoStore>, dialer: Dialer) -> LeadershipServer<Self> {
-        LeadershipServer::new(Self { handle, dialer })
+    pub(crate) fn server(
+        handle: Handle<NoStore>,
+        callers: Callers,
+        dialer: Dialer,
+    ) -> LeadershipServer<Self> {
+        LeadershipServer::new(Self { handle, callers, dialer })
     }
 }
 
@@ -37,7 +42,7 @@ impl Leadership for LeadershipService {
         request: Request<wire::TransferRequest>,
     ) -> Result<Response<wire::TransferReply>, Status> {
         let (metadata, extensions, wire::TransferRequest { route }) = request.into_parts();
-        leader::check(&self.handle, &extensions, route)?;
+        self.callers.check_route(&self.handle, &metadata, &extensions, route)?;
         let from = route.unwrap_or_default().from;
         let caller = self.handle.members().into_iter().find(|member| member.id.get() == from);
         let caller = caller

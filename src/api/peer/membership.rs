@@ -1,17 +1,13 @@
-//! `raft.v1.Membership.Join` and `raft.v1.Replicas.Join`, and the refusals that they share with
-//! `NodeRegistration.RegisterNode`.
+//! `raft.v1.Membership.Join` and `raft.v1.Replicas.Join`, and the one path by which they and
+//! `NodeRegistration.RegisterNode` add a member.
 
-use std::time::Duration;
-
-use tokio::sync::Semaphore;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::api::etcd::error::to_status;
-use crate::handlers::{self, LostDirectory, NotRegistered};
+use crate::handlers::{self, LostDirectory, NewMember, NotRegistered, Registered};
 use crate::net::address::HostPort;
-use crate::net::tls::PeerConnection;
-use crate::node::survey::{Occupant, Report};
+use crate::node::survey::Report;
 use crate::node::{NoStore, RequestError};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::Membership;
@@ -21,19 +17,16 @@ use crate::raft::{
     ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
 };
 
+use super::admission::{self, Admission, Demand, Facts};
 use super::call_back::{CallBack, Claim};
-use super::callers::{address_of, check_caller, parse_address};
-
-/// Maximum number of rejoin requests that may wait for DNS lookups at once.
-const LOOKUPS_MAX: usize = 64;
-/// The timeout of a DNS lookup. It is half the timeout of a joining node's request.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+use super::callers::{Callers, address_of, check_caller, has_credentials, parse_address};
+use super::root_proof::Permit;
 
 // Every address that is accepted here must fit into the log.
 const _: () = assert!(HostPort::BYTES_MAX <= ADDRESS_BYTES_MAX);
 
 /// The status for a failed registration. The code says whether the node should try again.
-pub(crate) fn refusal(error: NotRegistered) -> Status {
+fn refusal(error: NotRegistered) -> Status {
     let (key, value) = match error {
         NotRegistered::AddressInUse(id) | NotRegistered::IdSpent(id) => (ID_TO_USE_KEY, id.get()),
         NotRegistered::OtherCluster | NotRegistered::MembersEmptied(_) => (ONLY_COPY_KEY, 1),
@@ -46,6 +39,7 @@ pub(crate) fn refusal(error: NotRegistered) -> Status {
 
 fn status_of(error: NotRegistered) -> Status {
     let why = match error {
+        NotRegistered::NotAdded => return admission::not_added(),
         NotRegistered::IdInUse { id, address } => {
             return Status::already_exists(format!(
                 "node {id} is a member already, at {address}: a new machine needs an id that was \
@@ -129,17 +123,33 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
     }
 }
 
+/// The role in which a node asks to join.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    Voter { replaces: Option<NodeId> },
+    Replica,
+}
+
+/// The checks that a caller of the peer port has to pass.
+pub(crate) struct Guards {
+    pub(crate) callers: Callers,
+    pub(crate) admission: Admission,
+    pub(crate) call_back: CallBack,
+}
+
 /// Implements `raft.v1.Membership` and `raft.v1.Replicas`.
 pub(crate) struct MembershipService {
     membership: handlers::Membership<NoStore>,
-    call_back: CallBack,
-    /// Limits how many rejoin requests may wait for DNS lookups at once.
-    lookups: Semaphore,
+    guards: Guards,
 }
 
 impl MembershipService {
-    pub(crate) fn new(membership: handlers::Membership<NoStore>, call_back: CallBack) -> Self {
-        Self { membership, call_back, lookups: Semaphore::new(LOOKUPS_MAX) }
+    pub(crate) fn new(membership: handlers::Membership<NoStore>, guards: Guards) -> Self {
+        Self { membership, guards }
+    }
+
+    pub(super) fn membership(&self) -> &handlers::Membership<NoStore> {
+        &self.membership
     }
 
     fn is_listed(&self, Claim { id, address, .. }: &Claim<'_>) -> bool {
@@ -149,16 +159,72 @@ impl MembershipService {
             .any(|member| member.id == *id && member.peer_addr == **address)
     }
 
-    async fn call_back(&self, claim: &Claim<'_>) -> Result<Occupant, Status> {
+    async fn call_back(&self, claim: &Claim<'_>) -> Result<(), Status> {
         let handle = self.membership.handle();
         let own = handle.status().node_id;
         let inquiry = Report::inquiry(own, address_of(handle, own.get()).unwrap_or_default());
-        self.call_back.check(handle, inquiry, claim).await
+        self.guards.call_back.check(handle, inquiry, claim).await
     }
 
-    /// Checks that an applicant for a rebuild is the process at the member's address.
+    /// What the caller needs in order to become a member, by this member's applied state.
+    pub(super) fn demand(&self, extensions: &Extensions, address: Option<&HostPort>) -> Demand {
+        let Admission { policy, is_pod, .. } = &self.guards.admission;
+        policy.demand(Facts {
+            has_credentials: has_credentials(extensions),
+            is_pod: address.is_some_and(is_pod),
+            are_logins_on: self.membership.handle().auth().revision().is_some(),
+        })
+    }
+
+    /// Checks that a node which is no member may add itself.
+    async fn check_admission(&self, claim: &Claim<'_>, role: Role) -> Result<(), Status> {
+        let Claim { id, address, metadata, extensions, .. } = *claim;
+        match self.demand(extensions, Some(address)) {
+            Demand::Nothing => Ok(()),
+            Demand::AnswerAtAddress => self.call_back(claim).await,
+            Demand::RootPassword => {
+                let replaces = match role {
+                    Role::Voter { replaces } => replaces.map_or(0, NodeId::get),
+                    Role::Replica => 0,
+                };
+                let permit = Permit { id: id.get(), address: address.as_str(), replaces };
+                self.guards.admission.check_password(permit, metadata).await
+            }
+            Demand::Addition => Err(admission::not_added()),
+        }
+    }
+
+    /// Ensures that the node is a member at its address. Every new member passes through here.
+    pub(super) async fn register(
+        &self,
+        claim: &Claim<'_>,
+        role: Role,
+    ) -> Result<Registered, Status> {
+        let Claim { id, address, metadata, .. } = *claim;
+        // Catch up first: this member may not know yet that logins are on.
+        self.membership.handle().read_index().await.map_err(to_status)?;
+        let admitted = self.check_admission(claim, role).await;
+        if admitted.is_ok() || self.is_listed(claim) {
+            let asks_to_vote = matches!(role, Role::Voter { .. });
+            check_capacity(&self.membership, metadata, id, asks_to_vote).await?;
+        }
+        let new_member = if admitted.is_ok() { NewMember::Admitted } else { NewMember::Refused };
+        let registered = match role {
+            Role::Voter { replaces } => {
+                self.membership.register(id, address, replaces, new_member).await
+            }
+            Role::Replica => self.membership.register_replica(id, address, new_member).await,
+        };
+        registered.map_err(|error| match (error, admitted) {
+            (NotRegistered::NotAdded, Err(why)) => why,
+            (error, _) => refusal(error),
+        })
+    }
+
+    /// Checks that an applicant for a rebuild is the process at the member's address. Without this
+    /// check, any host could take the place of a member that is down.
     async fn check_rebuild(&self, claim: &Claim<'_>) -> Result<(), Status> {
-        let Claim { id, address, directory, extensions, .. } = *claim;
+        let Claim { id, address, directory, .. } = *claim;
         // Ask for a quorum only if the local member list may be stale. Without a quorum, the other
         // members still have to learn that this applicant waits.
         if !self.is_listed(claim) {
@@ -166,47 +232,14 @@ impl MembershipService {
         }
         // The cluster has accepted this very directory before, so the request changes nothing.
         let named = self.membership.handle().membership().directories.get(&id).copied();
-        let is_repeat = named.is_some() && named == directory;
-        let has_answered = !is_repeat && self.call_back(claim).await? == Occupant::Applicant;
-        self.membership.note_rejoin_request(id, address);
-        if has_answered { Ok(()) } else { self.check_caller(extensions, id, address).await }
-    }
-
-    /// Checks that a request to rejoin as member `id` comes from that member's `address`, for an
-    /// applicant that has not answered there. Callers with a certificate or the peer secret are
-    /// exempt. Without this check, any host could permanently replace a member that is down.
-    ///
-    /// Only the names of existing members are resolved, with one lookup per name at a time, because
-    /// a DNS lookup occupies a thread even after its request is cancelled.
-    async fn check_caller(
-        &self,
-        extensions: &Extensions,
-        id: NodeId,
-        address: &HostPort,
-    ) -> Result<(), Status> {
-        let connection = match extensions.get::<PeerConnection>() {
-            Some(connection) if !connection.is_authenticated() => connection,
-            Some(_) | None => return Ok(()),
-        };
-        self.membership.check_address(id, address).await.map_err(refusal_to_rejoin)?;
-        let Ok(_permit) = self.lookups.try_acquire() else {
-            return Err(Status::unavailable(
-                "too many rejoin requests are waiting for DNS lookups",
-            ));
-        };
-        let found =
-            self.call_back.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
-                Status::unavailable(format!("could not resolve the address {address}: {error}"))
-            })?;
-        let caller = connection.address.map(|caller| caller.ip().to_canonical());
-        if found.iter().any(|found| Some(found.to_canonical()) == caller) {
-            return Ok(());
+        let is_repeat = directory.is_some_and(|directory| {
+            self.guards.callers.is_directory_of(id, directory) && named == Some(directory)
+        });
+        if !is_repeat {
+            self.call_back(claim).await?;
         }
-        let caller = caller.map_or_else(|| "nowhere".to_owned(), |ip| ip.to_string());
-        Err(Status::unavailable(format!(
-            "cannot rejoin: the call comes from {caller}, but the member is at {address}. If \
-             there is a proxy in between, the members need TLS or RAFT_PEER_SECRET_FILE"
-        )))
+        self.membership.note_rejoin_request(id, address);
+        Ok(())
     }
 }
 
@@ -238,9 +271,7 @@ impl Membership for MembershipService {
             if self.is_listed(&claim) || replaces.is_some() {
                 self.call_back(&claim).await?;
             }
-            let asks_to_vote = true;
-            check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
-            self.membership.register(id, &address, replaces).await.map_err(refusal)?;
+            self.register(&claim, Role::Voter { replaces }).await?;
             (DirectoryId(0), Term(0))
         } else {
             let cluster = Some(cluster).filter(|cluster| *cluster != 0);
@@ -283,9 +314,7 @@ impl Replicas for MembershipService {
         if self.is_listed(&claim) {
             self.call_back(&claim).await?;
         }
-        let asks_to_vote = false;
-        check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
-        self.membership.register_replica(id, address).await.map_err(refusal)?;
+        self.register(&claim, Role::Replica).await?;
         Ok(Response::new(acceptance(&self.membership)))
     }
 }
@@ -319,97 +348,4 @@ fn acceptance(membership: &handlers::Membership<NoStore>) -> wire::JoinReply {
         .collect();
     let cluster = membership.handle().status().cluster_id;
     wire::JoinReply { cluster, members, ..wire::JoinReply::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::{pending, ready};
-    use std::net::{IpAddr, SocketAddr};
-    use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::sync::{Arc, RwLock};
-
-    use tokio::time::timeout;
-    use tonic::Code;
-
-    use super::*;
-    use crate::kv;
-    use crate::net::dial::Dialer;
-    use crate::node::{Event, Handle, Member, TestEnds};
-
-    const ADDRESS: &str = "node1:5001";
-
-    fn id(raw: u64) -> NodeId {
-        NodeId::new(raw).expect("positive")
-    }
-
-    /// Builds the service for a cluster whose only member has id 1 and is at [`ADDRESS`].
-    fn service(dialer: Dialer) -> MembershipService {
-        let member = Member {
-            id: id(1),
-            name: String::new(),
-            peer_addr: ADDRESS.to_owned(),
-            client_addrs: Vec::new(),
-            learner: false,
-            replica: false,
-        };
-        let machine = Arc::new(RwLock::new(kv::Machine::new()));
-        let (handle, ends) = Handle::for_tests(machine, vec![member]);
-        let TestEnds { mut requests, .. } = ends;
-        tokio::spawn(async move {
-            while let Some(event) = requests.recv().await {
-                if let Event::Read { reply } = event {
-                    let _ = reply.send(Ok(()));
-                }
-            }
-        });
-        let call_back = CallBack::new(dialer, MetadataMap::new(), [].into());
-        MembershipService::new(handlers::Membership::new(handle.without_store()), call_back)
-    }
-
-    /// Runs the caller check for an unauthenticated rejoin request from `ip`.
-    async fn check(
-        service: &MembershipService,
-        ip: IpAddr,
-        member: u64,
-        address: &str,
-    ) -> Result<(), Code> {
-        let connection = PeerConnection {
-            address: Some(SocketAddr::new(ip, 50_000)),
-            ..PeerConnection::default()
-        };
-        let mut extensions = Extensions::new();
-        extensions.insert(connection);
-        let address = parse_address(address).expect("an address");
-        let checked = service.check_caller(&extensions, id(member), &address).await;
-        checked.map_err(|status| status.code())
-    }
-
-    #[tokio::test]
-    async fn rejoin_must_come_from_the_members_address() {
-        let [here, elsewhere] = [1, 2].map(|last: u8| IpAddr::from([10, 0, 0, last]));
-        let found = SocketAddr::new(here, 0);
-        let service = service(Dialer::with_lookup(move |_| ready(Ok(vec![found]))));
-        assert_eq!(check(&service, here, 1, ADDRESS).await, Ok(()));
-        assert_eq!(check(&service, elsewhere, 1, ADDRESS).await, Err(Code::Unavailable));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn rejoin_requests_share_one_dns_lookup_even_when_they_are_cancelled() {
-        let begun = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&begun);
-        let service = service(Dialer::with_lookup(move |_| {
-            count.fetch_add(1, Ordering::Relaxed);
-            pending()
-        }));
-        let ip = IpAddr::from([10, 0, 0, 1]);
-        for _ in 0..100 {
-            let check = check(&service, ip, 1, ADDRESS);
-            timeout(LOOKUP_TIMEOUT / 2, check).await.expect_err("the DNS lookup never completes");
-        }
-        assert_eq!(check(&service, ip, 1, ADDRESS).await, Err(Code::Unavailable), "DNS times out");
-        // An address that belongs to no member is refused without a lookup.
-        assert_eq!(check(&service, ip, 1, "node2:5001").await, Err(Code::Unavailable));
-        assert_eq!(check(&service, ip, 2, "node2:5001").await, Err(Code::NotFound));
-        assert_eq!(begun.load(Ordering::Relaxed), 1);
-    }
 }

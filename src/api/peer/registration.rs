@@ -4,6 +4,8 @@
 //! position. So each call does only what is safe without those fields. A registered node becomes a
 //! voter, whether it is already running or is started later.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 use tonic::{Code, Request, Response, Status};
 
@@ -16,7 +18,10 @@ use crate::proto::node::{
 };
 use crate::raft::{NodeId, Term};
 
-use super::{callers, membership};
+use super::admission::Demand;
+use super::call_back::Claim;
+use super::callers::{self, has_credentials};
+use super::membership::{MembershipService, Role};
 
 /// Requests this member's vote on behalf of a candidate with an empty log.
 pub type RequestVote =
@@ -24,22 +29,24 @@ pub type RequestVote =
 
 /// Implements `proto.NodeRegistration`.
 pub(crate) struct Registration {
-    membership: Membership<NoStore>,
+    joins: Arc<MembershipService>,
     request_vote: RequestVote,
 }
 
 impl Registration {
     pub(crate) fn server(
-        membership: Membership<NoStore>,
+        joins: Arc<MembershipService>,
         request_vote: RequestVote,
     ) -> NodeRegistrationServer<Self> {
-        NodeRegistrationServer::new(Self { membership, request_vote })
+        NodeRegistrationServer::new(Self { joins, request_vote })
     }
-}
 
-impl Registration {
+    fn membership(&self) -> &Membership<NoStore> {
+        self.joins.membership()
+    }
+
     fn is_voter(&self, id: NodeId) -> bool {
-        self.membership.list().iter().any(|member| member.id == id && !member.learner)
+        self.membership().list().iter().any(|member| member.id == id && !member.learner)
     }
 }
 
@@ -49,14 +56,20 @@ impl NodeRegistration for Registration {
         &self,
         request: Request<NodeInfo>,
     ) -> Result<Response<RegisterResponse>, Status> {
-        let (_, extensions, info) = request.into_parts();
+        let (metadata, extensions, info) = request.into_parts();
         let id = parse_id(&info.id).ok_or_else(|| {
             Status::invalid_argument(format!("id {:?} is not a positive integer", info.id))
         })?;
         callers::check_caller(&extensions, id.get(), || Some(info.addr.clone()))?;
         let addr = callers::parse_address(&info.addr)?;
-        let registered = self.membership.register(id, &addr, None);
-        let message = match registered.await.map_err(membership::refusal)? {
+        let claim = Claim {
+            id,
+            address: &addr,
+            directory: None,
+            metadata: &metadata,
+            extensions: &extensions,
+        };
+        let message = match self.joins.register(&claim, Role::Voter { replaces: None }).await? {
             Registered::Already => format!("node {id} is a member already, at {addr}"),
             Registered::Added => {
                 format!("node {id} is a member now, at {addr}: it votes once it has caught up")
@@ -66,12 +79,12 @@ impl NodeRegistration for Registration {
     }
 
     async fn get_nodes(&self, _: Request<Empty>) -> Result<Response<NodeList>, Status> {
-        let members = self.membership.list().into_iter();
+        let members = self.membership().list().into_iter();
         let nodes = members
             .map(|member| NodeInfo { id: member.id.to_string(), addr: member.peer_addr })
             .collect();
         let mut response = Response::new(NodeList { nodes });
-        if let Some(hash) = self.membership.token_hash() {
+        if let Some(hash) = self.membership().token_hash() {
             response.metadata_mut().insert(TOKEN_KEY, hash.into());
         }
         Ok(response)
@@ -79,7 +92,7 @@ impl NodeRegistration for Registration {
 
     /// Says whether this node is connected to a leader. A leader without a quorum does not count.
     async fn send_heart_beat(&self, _: Request<Signal>) -> Result<Response<Signal>, Status> {
-        let status = self.membership.handle().status();
+        let status = self.membership().handle().status();
         let flag = match status.leader {
             Some(leader) if leader == status.node_id => status.leader_confirmed,
             Some(_) => true,
@@ -94,9 +107,17 @@ impl NodeRegistration for Registration {
         request: Request<RequestVoteArgs>,
     ) -> Result<Response<RequestVoteReply>, Status> {
         let (_, extensions, args) = request.into_parts();
+        // The request names a voter without any proof, and can raise this member's term.
+        if !has_credentials(&extensions) && self.joins.demand(&extensions, None) != Demand::Nothing
+        {
+            return Err(Status::permission_denied(
+                "this cluster is closed to other hosts, so the call needs a member's certificate \
+                 or the secret in RAFT_PEER_SECRET_FILE",
+            ));
+        }
         let candidate = parse_id(&args.candidate_id);
         if let Some(candidate) = candidate {
-            let address = || callers::address_of(self.membership.handle(), candidate.get());
+            let address = || callers::address_of(self.membership().handle(), candidate.get());
             callers::check_caller(&extensions, candidate.get(), address)?;
         }
         let term = u64::try_from(args.candidate_term).ok().map(Term);

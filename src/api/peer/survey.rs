@@ -14,7 +14,7 @@ use crate::proto::raft::survey_client::SurveyClient;
 use crate::proto::raft::survey_server::{Survey, SurveyServer};
 use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
 
-use super::callers::{check_caller, parse_address};
+use super::callers::{Callers, check_caller, parse_address};
 
 /// The maximum report size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
@@ -52,12 +52,17 @@ pub(crate) struct SurveyService {
     calls: mpsc::Sender<Call>,
     /// The error message for the caller if this member drops the call without replying.
     refusal: &'static str,
+    callers: Callers,
 }
 
 impl SurveyService {
     /// Creates the gRPC server, which sends each incoming report to the channel `calls`.
-    pub(crate) fn server(calls: mpsc::Sender<Call>, refusal: &'static str) -> SurveyServer<Self> {
-        SurveyServer::new(Self { calls, refusal }).max_decoding_message_size(BYTES_MAX)
+    pub(crate) fn server(
+        calls: mpsc::Sender<Call>,
+        refusal: &'static str,
+        callers: Callers,
+    ) -> SurveyServer<Self> {
+        SurveyServer::new(Self { calls, refusal, callers }).max_decoding_message_size(BYTES_MAX)
     }
 }
 
@@ -70,11 +75,15 @@ impl Survey for SurveyService {
         let (metadata, extensions, report) = request.into_parts();
         let report = decode(report, &metadata)?;
         check_caller(&extensions, report.id.get(), || Some(report.address.clone()))?;
+        let is_member = self.callers.is_member(report.id.get(), &metadata, &extensions);
         let (reply, local_report) = oneshot::channel();
         self.calls
             .try_send((report, reply))
             .map_err(|_| Status::unavailable("too many surveys"))?;
-        let local_report = local_report.await.map_err(|_| Status::unavailable(self.refusal))?;
+        let mut local_report = local_report.await.map_err(|_| Status::unavailable(self.refusal))?;
+        // Only a member gets the checksum of an entry, because a short or guessable value can be
+        // computed from that checksum.
+        local_report.probe.take_if(|_| !is_member);
         let mut metadata = MetadataMap::new();
         let local_report = encode(local_report, Direction::Response, &mut metadata);
         Ok(Response::from_parts(metadata, local_report, Extensions::new()))

@@ -146,8 +146,8 @@ async fn member(leads: bool) -> TestServer {
         Box::pin(async move { Ok(candidate.get() == 1 && term > Term(5)) })
     });
     let services = tonic::service::Routes::default();
-    let membership = handlers::Membership::new(handle.clone());
-    let routes = super::peer_routes(membership, Dialer::plain(), request_vote, services);
+    let membership = handlers::Membership::new(handle.without_store());
+    let routes = super::peer_routes(membership, registration::guards(), request_vote, services);
     let serving = transport::Server::builder().add_routes(routes);
     tokio::spawn(serving.serve_with_incoming(incoming));
     TestServer {

@@ -1,7 +1,21 @@
 //! Tests of the gRPC service `proto.NodeRegistration`.
 
 use super::*;
+use crate::api::peer::admission::{Admission, Policy};
+use crate::api::peer::call_back::CallBack;
+use crate::api::peer::callers::Callers;
+use crate::api::peer::membership::Guards;
 use crate::proto::node::{RequestVoteArgs, Signal};
+
+/// The guards of a member that has met no peer, and whose settings restrict nothing.
+pub(super) fn guards() -> Guards {
+    let root_hash = Box::new(|| Box::pin(async { None }) as _);
+    Guards {
+        callers: Callers::new(|_, _| false),
+        admission: Admission::new(Policy::default(), Box::new(|_| false), root_hash),
+        call_back: CallBack::new(Dialer::plain(), <_>::default(), [].into()),
+    }
+}
 
 #[tokio::test]
 async fn node_registration_service_answers_list_heartbeat_and_vote_calls() {

@@ -1,7 +1,8 @@
-//! Sets up authentication: the threads that hash passwords, the keys that sign tokens, and the
-//! audit log.
+//! Sets up authentication: the threads that hash passwords, the keys that sign tokens, the audit
+//! log, and the guards of the peer port.
 
 mod clocks;
+pub(super) mod guards;
 
 use std::fs;
 use std::io::{self, Write};

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
 use tracing::warn;
 
+use crate::api::peer::callers::Callers;
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::app::tasks::fencing::{self, StopReason};
 use crate::config::NodeConfig;
@@ -33,7 +34,7 @@ use crate::start::cause::Cause;
 use crate::start::could_form_alone;
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::log_detail::detail;
-use crate::transport::{CallTimeouts, Callee, PeerClient};
+use crate::transport::{CallTimeouts, Callee, PeerClient, add_sender_directory};
 
 /// The capacity of each of the survey task's two queues: calls from peers, and state changes of
 /// peer connections.
@@ -144,11 +145,12 @@ struct Task {
 pub(crate) fn start(
     parts: SurveyParts,
     member: Member,
+    callers: Callers,
 ) -> (SurveyServer<SurveyService>, mpsc::Sender<LinkEvent>) {
     let (calls, called) = mpsc::channel(QUEUE_MAX);
     let (links, link_events) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(run(parts, member, called, link_events));
-    (SurveyService::server(calls, "stopping"), links)
+    (SurveyService::server(calls, "stopping", callers), links)
 }
 
 /// Exchanges reports with the other members until this member must stop (it is removed or fenced),
@@ -237,7 +239,13 @@ impl Task {
         let timeouts = CallTimeouts::of_survey(election_timeout);
         let channel = self.channels.entry(address.clone());
         let channel = channel.or_insert_with(|| client.channel(&host, timeouts.dial)).clone();
-        let exchange = move |channel, metadata| survey::exchange(channel, metadata, local_report);
+        // The directory id is a credential, so it goes only to the address of a member.
+        let is_member = !local_report.targets.is_empty();
+        let directory = is_member.then(|| self.member.directories.locked().own());
+        let exchange = move |channel, mut metadata| {
+            add_sender_directory(&mut metadata, directory);
+            survey::exchange(channel, metadata, local_report)
+        };
         self.exchanges.push(Box::pin(async move {
             let answer = client.call_peer(Callee::Channel(channel), timeouts, exchange).await;
             (address, answer.into())

@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 use crate::raft::{DirectoryId, NodeId};
 use crate::testpoints::mutate;
 
-use super::legacy;
-
 /// Maximum number of refused applicants that are remembered.
 const REFUSED_MAX: usize = 8;
 /// How long a refused applicant is remembered. An applicant repeats its request sooner.
@@ -28,8 +26,6 @@ pub struct Application {
     /// The directory id that the applicant offers for a rebuild. It is the same in all requests of
     /// one process.
     pub directory: Option<DirectoryId>,
-    /// Whether the applicant serves its peer port while it asks.
-    pub is_listening: bool,
     /// The IP address from which the request came, as text.
     pub caller: String,
 }
@@ -62,16 +58,11 @@ impl Applicants {
     /// Whether the applicant may take the member's place. Remembers a refusal.
     pub fn admits(&mut self, application: Application, occupant: Occupant, now_ms: u64) -> bool {
         mutate!(ClaimedAddressTrusted => return true);
-        let Application { id, directory, is_listening, caller } = application;
+        let Application { id, directory, caller } = application;
         self.expire(now_ms);
         let is_same = |known: &Refused| (known.id, known.directory) == (id.get(), directory);
         let earlier = self.0.iter().position(is_same).map(|at| self.0.remove(at));
-        let is_admitted = if is_listening {
-            occupant == Occupant::Applicant
-        } else {
-            let has_met_other_process = occupant == Occupant::OtherProcess || earlier.is_some();
-            legacy::admits_closed_port(directory, has_met_other_process)
-        };
+        let is_admitted = occupant == Occupant::Applicant;
         if !is_admitted {
             self.0.truncate(REFUSED_MAX - 1);
             let first_ms = earlier.map_or(now_ms, |earlier| earlier.first_ms);
@@ -101,47 +92,31 @@ mod tests {
     use super::Occupant::{Applicant, Nobody, OtherProcess};
     use super::*;
 
-    fn application(directory: Option<u64>, is_listening: bool) -> Application {
+    fn application(directory: Option<u64>) -> Application {
         let (id, directory) = (NodeId::new(1).unwrap(), directory.map(DirectoryId));
-        Application { id, directory, is_listening, caller: "10.0.0.9".to_owned() }
+        Application { id, directory, caller: "10.0.0.9".to_owned() }
     }
 
     #[test]
     fn applicant_is_admitted_only_if_it_answers_at_the_address() {
         let mut applicants = Applicants::default();
         let answers = [OtherProcess, Nobody, Applicant]
-            .map(|occupant| applicants.admits(application(Some(5), true), occupant, 0));
+            .map(|occupant| applicants.admits(application(Some(5)), occupant, 0));
         assert_eq!(answers, [false, false, true]);
         assert_eq!(applicants, Applicants::default());
-    }
-
-    #[test]
-    fn applicant_that_cannot_answer_stays_refused_once_the_member_has_answered() {
-        let mut applicants = Applicants::default();
-        for (directory, occupant, now_ms, is_admitted, case) in [
-            (Some(5), Nobody, 0, true, "a member that lost its disk"),
-            (Some(6), OtherProcess, 0, false, "a copy beside the running member"),
-            (Some(6), Nobody, 20_000, false, "the copy while the member restarts"),
-            (Some(7), Nobody, 30_000, true, "the member after it lost its disk"),
-            (Some(6), Nobody, 40_000, false, "the copy that keeps asking"),
-            (None, OtherProcess, 40_000, true, "the first request of a joined member's copy"),
-        ] {
-            let admitted = applicants.admits(application(directory, false), occupant, now_ms);
-            assert_eq!(admitted, is_admitted, "{case}");
-        }
     }
 
     #[test]
     fn refused_applicant_is_reported_from_five_seconds_on_until_it_stops_asking() {
         let mut applicants = Applicants::default();
         for (now_ms, reported) in [(0, 0), (4999, 0), (5000, 1)] {
-            applicants.admits(application(Some(5), true), Nobody, now_ms);
+            applicants.admits(application(Some(5)), Nobody, now_ms);
             assert_eq!(applicants.persistent().count(), reported, "after {now_ms} ms");
         }
         applicants.expire(35_000);
         assert_eq!(applicants.persistent().count(), 0);
         for directory in 1..100 {
-            applicants.admits(application(Some(directory), true), Nobody, 35_000);
+            applicants.admits(application(Some(directory)), Nobody, 35_000);
         }
         assert_eq!(applicants.0.len(), REFUSED_MAX);
     }

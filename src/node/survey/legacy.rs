@@ -5,12 +5,11 @@
 //! | 0.1.0 | the survey and the founding time | [`Unsurveyed`], `was_founded_with` |
 //! | before 0.2.0 | the member list, the leader, a joined member's family | the `may_` methods |
 //! | before 0.5.0 | the ancestry | [`forces`], `is_unrecorded_successor_of` |
-//! | before 0.6.0 | an open peer port while it asks to join | [`admits_closed_port`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{Configuration, DirectoryId, EntryId, NodeId, is_quorum};
+use crate::raft::{Configuration, EntryId, NodeId, is_quorum};
 use crate::storage::{Ancestry, Force};
 use crate::testpoints::mutate;
 
@@ -34,17 +33,6 @@ pub(crate) fn forces(sender: NodeId, left: &[u64], first: EntryId) -> Vec<Force>
 /// original.
 pub(crate) fn is_shown_in_request(force: &Force, sender: NodeId) -> bool {
     force.by == sender
-}
-
-/// Whether an applicant with a closed peer port is admitted, although it cannot answer at the
-/// address. It is refused from the moment that another process answers there. Only the offered
-/// `directory` tells one applicant from another, so a request without one passes: a copy soon finds
-/// that its directory is unknown, and asks again with one.
-pub(super) fn admits_closed_port(
-    directory: Option<DirectoryId>,
-    has_met_other_process: bool,
-) -> bool {
-    directory.is_none() || !has_met_other_process
 }
 
 impl Report {

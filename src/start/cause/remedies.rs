@@ -141,6 +141,13 @@ impl Cause {
                 Remedy::of(When::SettingsAreCopied, [Correct(Correction::CopiedSettings)])
                     .or(When::Otherwise, [Correct(Correction::Reachability)])
             }
+            Self::NotAccepted { refused: Some((_, Why::NotAdded)), .. } => {
+                Remedy::of(When::IsClusterToJoin, by_addition(config))
+            }
+            Self::NotAccepted { refused: Some((_, Why::NoRootPassword)), .. } => {
+                Remedy::of(When::HasRootPassword, [Correct(Correction::RootPassword), StartAgain])
+                    .or(When::Otherwise, by_addition(config))
+            }
             Self::NotAccepted { refused: Some((by, why)), .. } => {
                 Remedy::of(When::IsClusterToJoin, after_refusal(config, by, *why))
                     .or(When::Otherwise, [StartOthers])
@@ -332,6 +339,15 @@ fn after_fence(config: &NodeConfig, id: NodeId, fence: &Fence) -> Remedy {
         }
         FenceReason::Unknown => Remedy::of(When::Always, rejoin),
     }
+}
+
+/// The steps by which root adds this node. The cluster chooses the id, and replaces no member.
+fn by_addition(config: &NodeConfig) -> Vec<Action> {
+    let mut steps = vec![AddMember];
+    steps.extend((!config.node_id_is_auto).then_some(Action::TakeAddedId));
+    steps.push(StartAgain);
+    steps.extend(config.replaces.map(|old| RemoveMembers(vec![old.get()])));
+    steps
 }
 
 fn beside_misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> Remedy {

@@ -11,6 +11,7 @@ use crate::raft::NodeId;
 use crate::start::cause::Cause;
 use crate::start::identity::Identity;
 use crate::start::join::{Applicant, Declined, Why};
+use crate::start::remedy::Deployment;
 use crate::start::round::{Answer, Candidate, Question, Token};
 use crate::testpoints::mutate;
 
@@ -37,8 +38,13 @@ impl Rules<'_> {
             }
         }
         match has_answer {
-            // A replica needs no `etcdctl member add`: it uses the id derived from its name.
-            true if config.role.joins_as_replica => Continue(config.node_id.into()),
+            // A replica adds itself under the id derived from its name. With etcd's flags, only an
+            // added member joins.
+            true if config.role.joins_as_replica
+                && Deployment::of(config) == Deployment::Variables =>
+            {
+                Continue(config.node_id.into())
+            }
             true => Break(Step::Wait(Cause::Unlisted)),
             false => {
                 Break(Step::Wait(Cause::NotAccepted { is_lost: false, failures, refused: None }))
@@ -169,9 +175,13 @@ fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {
         Applicant::Rejoined => Some(&[][..]),
     };
     match declined.why {
-        Why::NotNow | Why::TooOld | Why::OnlyCopy | Why::OtherAddress(_) | Why::NotAtAddress => {
-            false
-        }
+        Why::NotNow
+        | Why::TooOld
+        | Why::OnlyCopy
+        | Why::OtherAddress(_)
+        | Why::NotAtAddress
+        | Why::NotAdded
+        | Why::NoRootPassword => false,
         Why::NoMember => contacts.is_none_or(|contacts| contacts.contains(by)),
         Why::IdSpent(_) | Why::IdInUse | Why::AddressInUse(_) | Why::Other => {
             contacts.is_none_or(|contacts| contacts.is_empty() || contacts.contains(by))

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tracing::error;
 
+use crate::api::peer::callers::Callers;
 use crate::api::peer::import::ImportService;
 use crate::api::peer::survey::{Call, SurveyService};
 use crate::api::peer::vacant;
@@ -106,7 +107,8 @@ fn routes(
     shown: &Shown,
     calls: mpsc::Sender<Call>,
 ) -> Routes {
-    let surveys = |refusal| SurveyService::server(calls, refusal);
+    // A process that has not started yet has met no member.
+    let surveys = |refusal| SurveyService::server(calls, refusal, Callers::new(|_, _| false));
     let routes = match shown {
         Shown::EmptyPod => return vacant::pod_routes(&config.peer_advertise),
         Shown::Applicant(token) => return vacant::applicant_routes(*token),

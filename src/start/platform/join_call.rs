@@ -5,15 +5,20 @@ use std::time::Duration;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Extensions, Request, Status};
 
+use crate::api::peer::root_proof::Permit;
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
+use crate::os::threads::off_loop;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::proto::raft::replicas_client::ReplicasClient;
-use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, NOT_AT_ADDRESS_KEY, ONLY_COPY_KEY};
+use crate::proto::{
+    CAPACITY_KEY, ID_TO_USE_KEY, NOT_ADDED_KEY, NOT_AT_ADDRESS_KEY, ONLY_COPY_KEY, ROOT_PROOF_KEY,
+};
 use crate::raft::NodeId;
 use crate::start::capacity::Capacity;
 use crate::start::join::{Applicant, Declined, Why};
+use crate::start::security::root_password;
 use crate::transport::{AddressToken, CallTimeouts, Callee, PeerClient};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,21 +39,50 @@ pub(super) async fn send(
     request: wire::JoinRequest,
     token: AddressToken,
 ) -> Result<wire::JoinReply, Declined> {
-    let call = async |channel, mut metadata: MetadataMap| {
-        let capacity = serde_json::to_vec(&Capacity::of(config)).expect("numbers");
-        metadata.insert_bin(CAPACITY_KEY, MetadataValue::from_bytes(&capacity));
-        token.add_to(&mut metadata);
-        let request = Request::from_parts(metadata, Extensions::new(), request);
-        match applicant {
-            Applicant::Replica => ReplicasClient::new(channel).join(request).await,
-            _ => MembershipClient::new(channel).join(request).await,
-        }
-    };
     let response =
         if *applicant == Applicant::Rejoined { REPEAT_TIMEOUT } else { RESPONSE_TIMEOUT };
     let timeouts = CallTimeouts { dial: DIAL_TIMEOUT, response };
-    let reply = client.call_peer(Callee::Address(join_target), timeouts, call).await;
+    let ask = |proof: Option<Vec<u8>>| {
+        let request = request.clone();
+        let call = async move |channel, mut metadata: MetadataMap| {
+            let capacity = serde_json::to_vec(&Capacity::of(config)).expect("numbers");
+            metadata.insert_bin(CAPACITY_KEY, MetadataValue::from_bytes(&capacity));
+            if let Some(proof) = proof {
+                metadata.insert_bin(ROOT_PROOF_KEY, MetadataValue::from_bytes(&proof));
+            }
+            token.add_to(&mut metadata);
+            let request = Request::from_parts(metadata, Extensions::new(), request);
+            match applicant {
+                Applicant::Replica => ReplicasClient::new(channel).join(request).await,
+                _ => MembershipClient::new(channel).join(request).await,
+            }
+        };
+        client.call_peer(Callee::Address(join_target), timeouts, call)
+    };
+    let mut reply = ask(None).await;
+    if let Err(refusal) = &reply
+        && let Some(proof) = root_proof(config, &request, refusal).await
+    {
+        reply = ask(Some(proof)).await;
+    }
     Ok(reply.map_err(|status| Declined::of(&status, applicant))?.into_inner())
+}
+
+/// The proof of root's password, if `refusal` asks for one and this node has the password.
+async fn root_proof(
+    config: &NodeConfig,
+    request: &wire::JoinRequest,
+    refusal: &Status,
+) -> Option<Vec<u8>> {
+    let challenge = challenge_in(refusal)?.to_owned();
+    let password = root_password(config).ok()??;
+    let wire::JoinRequest { id, address, replaces, .. } = request.clone();
+    let prove = move || Ok(Permit { id, address: &address, replaces }.proof(&password, &challenge));
+    off_loop(prove).await.ok()?
+}
+
+fn challenge_in(refusal: &Status) -> Option<&str> {
+    refusal.metadata().get(NOT_ADDED_KEY)?.to_str().ok().filter(|text| !text.is_empty())
 }
 
 impl Declined {
@@ -67,6 +101,8 @@ impl Declined {
                 (Code::InvalidArgument | Code::FailedPrecondition, _) => Why::Other,
                 _ if status.metadata().contains_key(ONLY_COPY_KEY) => Why::OnlyCopy,
                 _ if status.metadata().contains_key(NOT_AT_ADDRESS_KEY) => Why::NotAtAddress,
+                _ if challenge_in(status).is_some() => Why::NoRootPassword,
+                _ if status.metadata().contains_key(NOT_ADDED_KEY) => Why::NotAdded,
                 _ => Why::NotNow,
             };
         Self { why, text: status.message().to_owned() }

@@ -48,6 +48,8 @@ pub enum Action {
     JoinNewMembers,
     /// Unset `RAFT_PEERS` and set this id. `None` means any id that was never used.
     TakeId(Option<NodeId>),
+    /// Let the node find the id that `AddMember` has given to it.
+    TakeAddedId,
     /// Add a member with this node's peer address, using `etcdctl`.
     AddMember,
     /// Change the peer address of the member with this id to this node's address, using `etcdctl`.
@@ -203,6 +205,9 @@ impl Action {
                     )),
                     if is_named { " with a peer certificate for that id" } else { "" }
                 )
+            }
+            Self::TakeAddedId => {
+                format!("set RAFT_NODE_ID=auto and RAFT_NODE_NAME={}", config.node_name)
             }
             Self::AddMember => format!(
                 "run `etcdctl member add {} --peer-urls={}{}`",

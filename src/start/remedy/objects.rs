@@ -14,6 +14,7 @@ pub enum Correction {
     OwnAddress,
     CopiedSettings,
     Reachability,
+    RootPassword,
     RestoreSettings,
     Scaling,
     StatefulSetName,
@@ -49,6 +50,7 @@ impl Correction {
                 "let the members reach this process at that address: check RAFT_PEER_LISTEN, DNS \
                  and firewalls, and stop any other process there"
             }
+            Self::RootPassword => "put that password into RAFT_ROOT_PASSWORD",
             Self::RestoreSettings => {
                 "set RAFT_RESTORE and any RAFT_RESTORE_BUMP_REVISION as they were"
             }

@@ -118,6 +118,15 @@ impl<D: Disk> PeerDirectories<D> {
         self.named.get(&peer).or(self.content.recorded.get(&peer)).copied()
     }
 
+    /// Whether `directory` is the current directory id of `peer`, as far as this member knows.
+    pub(crate) fn recognises(&self, peer: NodeId, directory: DirectoryId) -> bool {
+        let first = self.content.recorded.get(&peer).copied();
+        let known = [self.named.get(&peer).copied(), first, self.later.get(&peer).copied()];
+        !directory.is_vacant()
+            && is_current(&self.named, first, peer, Some(directory))
+            && known.contains(&Some(directory))
+    }
+
     /// Updates the directory ids from the current configuration. Returns the members whose
     /// previously known id has changed.
     pub fn set_named(&mut self, named: &DirectoryIds) -> Vec<NodeId> {
@@ -146,13 +155,12 @@ impl<D: Disk> PeerDirectories<D> {
     pub fn verify(&mut self, claim: &Claim) -> Result<ClaimCheck, Error> {
         let Claim { id, directory, is_member, is_proven } = *claim;
         let first = self.content.recorded.get(&id).copied();
-        let known = [self.named.get(&id).copied(), first, self.later.get(&id).copied()];
         mutate!(DirectoryUnchecked if first.is_some() => return Ok(ClaimCheck::Current));
         let is_vacant = directory.is_some_and(DirectoryId::is_vacant);
         if is_vacant || !is_current(&self.named, first, id, directory) {
             return Ok(ClaimCheck::Other);
         }
-        if directory.is_some() && known.contains(&directory) {
+        if directory.is_some_and(|directory| self.recognises(id, directory)) {
             return Ok(ClaimCheck::Current);
         }
         mutate!(FirstClaimBelieved => let is_proven = true);

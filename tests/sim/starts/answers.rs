@@ -134,7 +134,7 @@ impl World {
             Occupant::Nobody
         };
         let directory = (request.directory_id != 0).then_some(DirectoryId(request.directory_id));
-        let application = Application { id, directory, is_listening: true, caller: String::new() };
+        let application = Application { id, directory, caller: String::new() };
         let now_ms = self.now * TICK_MS;
         let is_admitted = self.process_mut(via).applicants.admits(application, occupant, now_ms);
         if is_admitted { Ok(()) } else { Err(Why::NotAtAddress) }

@@ -133,8 +133,7 @@ fn advice_names_a_refused_applicant_once_although_several_members_refuse_it() {
         let change = |members: &mut [MemberView]| {
             for (member, now_ms) in [(1, 0), (1, last_ms), (2, 0), (2, last_ms)] {
                 let caller = "10.0.0.9".to_owned();
-                let application =
-                    Application { id: id(1), directory: None, is_listening: true, caller };
+                let application = Application { id: id(1), directory: None, caller };
                 let conditions =
                     &mut Arc::make_mut(members[member].report.as_mut().unwrap()).conditions;
                 conditions.refused_applicants.admits(application, Occupant::Nobody, now_ms);

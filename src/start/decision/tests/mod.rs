@@ -299,6 +299,8 @@ fn automatic_node_id_prefers_the_stored_id_then_the_assigned_id_then_the_name_ha
     assert_eq!(found("JOIN=a:1", None, cluster(Some(8), &[])), Ok(8));
     assert_eq!(found("JOIN=a:1", None, cluster(None, &[])), Err(Box::new(Cause::Unlisted)));
     assert_eq!(found("JOIN=a:1 ROLE=replica", None, cluster(None, &[])), Ok(named));
+    let with_etcds_flags = "JOIN=a:1 ROLE=replica ETCD_DATA_DIR=/e";
+    assert_eq!(found(with_etcds_flags, None, cluster(None, &[])), Err(Box::new(Cause::Unlisted)));
     let unanswered = Box::new(not_joined(&["a:1: down"]));
     assert_eq!(found("JOIN=a:1 ROLE=replica", None, silence()), Err(unanswered));
 }

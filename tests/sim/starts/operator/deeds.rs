@@ -285,9 +285,8 @@ impl Operator {
         env.is_replica = is_replica;
         if self.deployment == Deployment::Flags {
             env.formation = Some(Formation::Never);
-            // Usually run `member add` for a voter. If the operator forgets, the new member's log
-            // asks for it.
-            if !is_replica && !self.world.rng.one_in(4) {
+            // Usually run `member add`. If the operator forgets, the new member's log asks for it.
+            if !self.world.rng.one_in(4) {
                 self.add_member(new);
             }
         }

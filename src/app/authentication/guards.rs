@@ -1,0 +1,64 @@
+//! Builds the checks of the peer port from the settings and the member's state.
+
+use std::sync::Arc;
+
+use crate::api::peer::admission::{Admission, Policy, RootHash};
+use crate::api::peer::call_back::CallBack;
+use crate::api::peer::callers::Callers;
+use crate::app::tasks::survey::SharedDirectories;
+use crate::config::NodeConfig;
+use crate::kv::ROOT;
+use crate::net::address::HostPort;
+use crate::net::tls::ClientAuth;
+use crate::node::Handle;
+use crate::os::sync::MutexExt;
+use crate::os::threads::off_loop;
+use crate::raft::NodeId;
+use crate::start::Identity;
+use crate::transport::PeerClient;
+
+/// Recognises members by the `directories` that member `own` has recorded.
+pub(in crate::app) fn callers(own: NodeId, directories: &SharedDirectories) -> Callers {
+    let directories = Arc::clone(directories);
+    Callers::new(move |id, directory| {
+        let directories = directories.locked();
+        if id == own {
+            directory == directories.own()
+        } else {
+            directories.recognises(id, directory)
+        }
+    })
+}
+
+pub(in crate::app) fn admission(
+    config: &NodeConfig,
+    identity: &Identity,
+    handle: &Handle,
+) -> Admission {
+    let demands_certificates =
+        config.client_tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
+    let policy = Policy {
+        // A pod with Bitnami's names imports etcd's data too, but has none of etcd's flags.
+        follows_etcd: identity.is_launched && config.pod.is_none(),
+        guards_clients: demands_certificates || config.root_password.is_some(),
+    };
+    let pod = config.pod.clone();
+    let is_pod =
+        move |address: &HostPort| pod.as_ref().is_some_and(|pod| pod.address.is_sibling(address));
+    Admission::new(policy, Box::new(is_pod), root_hash(handle.clone()))
+}
+
+/// Reads the store on another thread, because the consensus thread must never wait for its lock.
+fn root_hash(handle: Handle) -> RootHash {
+    Box::new(move || {
+        let handle = handle.clone();
+        let read = move || Ok(handle.with_store(|store| store.auth().credential(ROOT)));
+        Box::pin(async move { Some(off_loop(read).await.ok()??.password_hash) })
+    })
+}
+
+/// Creates the caller of applicants, which dials the same addresses as the transport.
+pub(in crate::app) fn call_back(config: &NodeConfig, client: &PeerClient) -> CallBack {
+    let overrides = config.peer_overrides.iter().map(|peer| (peer.id.into(), peer.addr.clone()));
+    CallBack::new(client.dialer.clone(), client.metadata(), overrides.collect())
+}
