@@ -56,24 +56,39 @@ async fn kubeadms_steps_to_add_start_and_promote_a_learner_succeed() {
 }
 
 #[tokio::test]
-async fn replica_joins_with_or_without_member_add() {
+async fn replica_joins_only_after_member_add() {
     let root = directory();
-    let [mut first, added, unknown] = [1, 2, 3].map(|number| Launched::plain(number, &root));
+    let [mut first, mut replica] = [1, 2].map(|number| Launched::plain(number, &root));
     first.start("");
     let client = first.client();
     client.surely_put("key", "value").await;
-    let add = pb::MemberAddRequest { peer_ur_ls: vec![added.peer_url.clone()], is_learner: true };
-    client.members().member_add(add).await.expect("added");
-    for mut replica in [added, unknown] {
-        replica.member.set("RAFT_ROLE", "replica");
-        let initial = initial_cluster(&[&first, &replica]);
-        for _ in 0..2 {
-            replica.start(&format!("{initial} --initial-cluster-state=existing"));
-            // The write proves that the member is a replica: a plain learner refuses writes.
-            replica.client().surely_put("at", "the replica").await;
-            replica.member.kill();
-        }
+    replica.member.set("RAFT_ROLE", "replica");
+    let flags =
+        format!("{} --initial-cluster-state=existing", initial_cluster(&[&first, &replica]));
+    replica.start(&flags);
+    replica.member.logged("etcdctl member add m2").await;
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![replica.peer_url.clone()], is_learner: true };
+    assert_eq!(client.members().member_add(add).await.expect("added").get_ref().members.len(), 2);
+    for _ in 0..2 {
+        // The write proves that the member is a replica: a plain learner refuses writes.
+        replica.client().surely_put("at", "the replica").await;
+        replica.member.kill();
+        replica.start(&flags);
     }
+}
+
+#[tokio::test]
+async fn node_with_variables_does_not_add_itself_to_an_open_cluster_with_etcds_flags() {
+    let root = directory();
+    let mut first = Launched::plain(1, &root);
+    first.start("");
+    first.client().surely_put("key", "value").await;
+    let mut stranger = harness::Member::new(9, root.path(), Vec::new());
+    stranger.set("RAFT_JOIN", &first.member.peer_addr);
+    stranger.set("RAFT_CLUSTER_TOKEN", "etcd-cluster");
+    stranger.start();
+    stranger.logged("admits a new member only after `etcdctl member add`").await;
+    voters(&first.client(), &["m1"]).await;
 }
 
 #[tokio::test]

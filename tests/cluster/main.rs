@@ -22,6 +22,7 @@ mod manual;
 mod membership;
 mod newcomers;
 mod page;
+mod peer_port;
 mod preferred_leader;
 mod replicas;
 mod rotation;

@@ -59,7 +59,7 @@ async fn replica_serves_like_a_follower_across_a_restart_and_a_lost_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_issued_by_a_replica_is_valid_at_every_member() {
     let (mut cluster, _) = with_users(Options::single()).await;
-    cluster.join_replica(2, &[]).await;
+    cluster.join_replica(2, &[("RAFT_ROOT_PASSWORD", "root")]).await;
     let token = login(&mut cluster, 2, "ann").await;
     for id in [2, 1] {
         done(&mut cluster, id, "kv/put", &token, PUT).await;

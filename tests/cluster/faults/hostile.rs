@@ -10,7 +10,7 @@ use raft_node::proto::raft::append_request::Body;
 use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::proto::raft::raft_client::RaftClient;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// The highest valid term.
 const TERM_MAX: u64 = 1 << 62;
@@ -176,13 +176,10 @@ async fn impostor_cannot_replace_member_that_is_down() {
     let down = cluster.others(lead.id)[0];
     cluster.kill(down);
     let address = cluster.member(down).peer_addr.clone();
-    let port = Endpoint::from_shared(format!("http://{}", cluster.member(lead.id).peer_addr));
-    let elsewhere = "127.0.0.2".parse().expect("a valid address");
-    let port = port.expect("an address").local_address(Some(elsewhere)).connect().await;
-    let mut membership = MembershipClient::new(port.expect("a connection"));
+    let mut membership = MembershipClient::new(cluster.client(lead.id).peer_channel());
     let request = wire::JoinRequest { id: down, address, directory_id: 77, ..Default::default() };
     let refused = membership.join(request).await.expect_err("the id belongs to another host");
-    assert!(refused.message().contains("comes from 127.0.0.2"), "{refused}");
+    assert!(refused.metadata().contains_key("raft-not-at-address"), "{refused}");
     cluster.restart(down);
     assert_eq!(cluster.settled().await, lead, "the real member must rejoin without an election");
 }

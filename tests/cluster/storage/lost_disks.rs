@@ -12,6 +12,7 @@ use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::raft::{DirectoryId, Term};
 use raft_node::storage;
 use raft_node::storage::{RealDisk, Rejoined};
+use raft_node::transport::AddressToken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -67,6 +68,17 @@ async fn added_member_rejoins_after_disk_loss_even_if_restarted_midway() {
     is_voter_again(&mut cluster, 4).await;
 }
 
+/// Answers the cluster's calls at `address` like the process that has sent `token`.
+async fn answer_as_applicant(address: String, token: AddressToken) {
+    let mut status = tonic::Status::unavailable("no member yet");
+    let label = format!("applicant-{}", token.hash()).parse().expect("ASCII");
+    status.metadata_mut().insert("raft-vacant", label);
+    let answer = move || std::future::ready(status.clone().into_http::<axum::body::Body>());
+    let routes = tonic::service::Routes::from(axum::Router::new().fallback(answer));
+    let server = tonic::transport::Server::builder().add_routes(routes);
+    server.serve(address.parse().expect("an address")).await.expect("the port is free");
+}
+
 /// Returns a cluster whose member 1 was readmitted after a disk loss, but is down and has no data
 /// yet. Its `RAFT_PEERS` still lists the initial members 2 and 3, which were replaced.
 async fn readmitted_without_data() -> Cluster {
@@ -77,13 +89,19 @@ async fn readmitted_without_data() -> Cluster {
     fs::remove_dir_all(&directory).expect("remove the data");
     let address = cluster.member(1).peer_addr.clone();
     let mut port = MembershipClient::new(cluster.client(4).peer_channel());
+    let token = AddressToken::new(7);
+    let applicant = tokio::spawn(answer_as_applicant(address.clone(), token));
     let reply = eventually("the cluster to accept the member again", async || {
         let address = address.clone();
         let request = wire::JoinRequest { id: 1, address, directory_id: 77, ..Default::default() };
+        let mut request = tonic::Request::new(request);
+        token.add_to(request.metadata_mut());
         port.join(request).await.map_err(|status| status.to_string())
     })
     .await
     .into_inner();
+    applicant.abort();
+    applicant.await.expect_err("the port is served until the end");
     let disk = RealDisk::open(&directory).expect("a directory");
     let rejoined = Rejoined { cluster_id: reply.cluster, term: Term(reply.term) };
     storage::begin_again(&disk, DirectoryId(reply.directory_id), rejoined).expect("room");

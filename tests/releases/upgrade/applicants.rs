@@ -1,4 +1,4 @@
-//! Applicants of release 0.5.0, which answer no call while they ask to be rebuilt.
+//! Applicants of the previous release that ask to be rebuilt.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,7 +18,6 @@ pub async fn member_is_rebuilt_and_its_copy_is_refused(earlier: PathBuf) {
     copy.start();
     doctor_says(cluster.member(2), 1, "node4 has an applicant").await;
     cluster.kill(4);
-    copy.logged("another process has answered there before").await;
 
     fs::remove_dir_all(&cluster.member(4).data_dir).expect("remove the data");
     cluster.member(4).program = earlier;

@@ -3,6 +3,7 @@
 
 mod applicants;
 mod forced;
+mod logins;
 mod scenarios;
 
 use std::path::PathBuf;
@@ -16,6 +17,12 @@ fn previous_release() -> PathBuf {
 #[ignore = "needs the previous release"]
 async fn rolling_upgrade_and_downgrade_work_with_the_previous_release() {
     scenarios::upgrade_and_downgrade_under_load(previous_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous release"]
+async fn rolling_upgrade_with_logins_loses_no_write() {
+    logins::upgrade_under_load(previous_release()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
