@@ -55,6 +55,8 @@ async fn node_without_roots_password_joins_in_no_role() {
         cluster.join(id, &[1], settings);
         cluster.member(id).logged(cause).await;
         cluster.member(id).logged(REMEDY).await;
+        let log = cluster.member(id).log();
+        assert_eq!(log.contains("member remove 3`, run `etcdctl member add"), id == 6, "{log}");
         let local = r#"{"key":"YQ==","serializable":true}"#;
         assert_eq!(call(&mut cluster, id, "kv/range", "", local).await.status, 503);
         cluster.kill(id);
@@ -92,8 +94,8 @@ async fn refused_node_joins_by_the_remedy_in_its_log() {
         assert_eq!(is_learner, role == "replica", "{}", member.log());
         let add =
             format!(r#"{{"peerURLs":["http://{}"],"isLearner":{is_learner}}}"#, member.peer_addr);
-        done(&mut cluster, 1, "cluster/member/add", &root, &add).await;
         cluster.kill(id);
+        done(&mut cluster, 1, "cluster/member/add", &root, &add).await;
         cluster.member(id).set("RAFT_NODE_ID", "auto");
         cluster.member(id).set("RAFT_NODE_NAME", &name);
         cluster.restart(id);

@@ -341,12 +341,14 @@ fn after_fence(config: &NodeConfig, id: NodeId, fence: &Fence) -> Remedy {
     }
 }
 
-/// The steps by which root adds this node. The cluster chooses the id, and replaces no member.
+/// The steps by which root adds this node. The cluster chooses the id, and replaces no member. A
+/// dead member is removed first, because a quorum of the larger cluster would need this node.
 fn by_addition(config: &NodeConfig) -> Vec<Action> {
-    let mut steps = vec![AddMember];
+    let mut steps = vec![Stop(Party::ThisProcess)];
+    steps.extend(config.replaces.map(|old| RemoveMembers(vec![old.get()])));
+    steps.push(AddMember);
     steps.extend((!config.node_id_is_auto).then_some(Action::TakeAddedId));
     steps.push(StartAgain);
-    steps.extend(config.replaces.map(|old| RemoveMembers(vec![old.get()])));
     steps
 }
 

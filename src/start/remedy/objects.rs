@@ -86,12 +86,14 @@ pub enum Party {
     OtherCluster,
     Original,
     ReplacedMember,
+    ThisProcess,
 }
 
 impl Party {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Etcd => "stop etcd",
+            Self::ThisProcess => "stop this process",
             Self::OtherVoters => "stop the other voters for good",
             Self::OtherCluster => "stop the members of the other cluster for good",
             Self::Original => {
