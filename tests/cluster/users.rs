@@ -113,12 +113,18 @@ async fn root_password_closes_a_cluster_that_began_open_and_keeps_it_closed() {
     assert!(done(&mut cluster, 1, "kv/range", &root, PUT).await.contains(r#""count":"1""#));
     let refusal = call(&mut cluster, 1, "auth/disable", &root, "{}").await.body;
     assert!(refusal.contains("restart every member without RAFT_ROOT_PASSWORD"), "{refusal}");
-    // Member 2 has no password, so it accepts the command, and member 1 undoes it.
-    done(&mut cluster, 2, "auth/disable", &root, "{}").await;
+    // Member 2 has no password, so it accepts the command. Member 1 undoes it, and does not bring
+    // back the password that root has retired.
+    let renewed = r#"{"name":"root","password":"new"}"#;
+    done(&mut cluster, 2, "auth/user/changepw", &root, renewed).await;
+    let root = done(&mut cluster, 2, "auth/authenticate", "", renewed).await;
+    let root: serde_json::Value = serde_json::from_str(&root).expect("JSON");
+    done(&mut cluster, 2, "auth/disable", root["token"].as_str().expect("a token"), "{}").await;
     eventually("authentication to be on again", async || {
         let status = call(&mut cluster, 2, "auth/status", "", "{}").await.body;
         status.contains(r#""enabled":true"#).then_some(()).ok_or(status)
     })
     .await;
     is_closed(&mut cluster).await;
+    done(&mut cluster, 1, "auth/authenticate", "", renewed).await;
 }

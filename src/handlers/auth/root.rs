@@ -18,13 +18,29 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How often the member looks whether `auth disable` has succeeded at a member without a password.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What becomes of root's stored password when authentication is turned on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StoredPassword {
+    /// Anyone could set it while authentication was off, so the configured password replaces it.
+    Untrusted,
+    /// Authentication was on a moment ago. The configured password may be a retired one.
+    Trusted,
+}
+
 impl Server {
-    /// Turns authentication on whenever it is off, with `password` as root's. Never returns.
+    /// Turns authentication on whenever it is off. Never returns.
     pub(crate) async fn keep_authentication_on(self, password: String) {
-        let mut has_warned = false;
+        let (mut has_warned, mut stored) = (false, StoredPassword::Untrusted);
         loop {
-            let pause = match self.enable_with_root(&password).await {
-                Ok(()) => CHECK_INTERVAL,
+            let pause = match self.enable_with_root(&password, stored).await {
+                Ok(()) => {
+                    // While the log is replayed, a later entry may still turn authentication off.
+                    if self.handle.status().applied_at_start && !self.handle.awaits_authentication()
+                    {
+                        stored = StoredPassword::Trusted;
+                    }
+                    CHECK_INTERVAL
+                }
                 Err(Error::Kv(kv::Error::NoSpace)) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         warn!(
@@ -44,7 +60,7 @@ impl Server {
         }
     }
 
-    async fn enable_with_root(&self, password: &str) -> Result<(), Error> {
+    async fn enable_with_root(&self, password: &str, stored: StoredPassword) -> Result<(), Error> {
         if !self.handle.awaits_authentication() {
             return Ok(());
         }
@@ -54,11 +70,13 @@ impl Server {
             return Ok(());
         }
         let (member, root) = (Caller::member(), || ROOT.to_owned());
-        if self.has_other_password(password).await? {
-            // Anyone could set that password while authentication was off. Unlike a change of the
-            // password, the deletion fails if authentication has been turned on meanwhile.
+        if stored == StoredPassword::Untrusted && self.has_other_password(password).await? {
+            // Unlike a change of the password, the deletion fails if authentication has been turned
+            // on meanwhile.
             self.administer(&member, AuthRequest::UserDelete { name: root() }).await?;
-            info!("root had another password while authentication was off, and is created anew");
+            warn!(
+                "authentication was off, so root gets the configured password instead of its own"
+            );
         }
         ignore_already_exists(
             self.user_add(&member, root(), Some(password.to_owned())).await.map(drop),
