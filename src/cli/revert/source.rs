@@ -259,7 +259,7 @@ fn of_backup(
     };
     check_owner(config, &cluster, member_id)?;
     let saved_at = Position { term: term.max(1), index: index.max(1) };
-    let (machine, last) = bumped(config, Machine::restore(store, index), saved_at)?;
+    let (machine, last) = bumped(config, &cluster, Machine::restore(store, index), saved_at)?;
     let store = machine.store();
     let expected = (store.revision(), store.live_keys() as u64);
     let mut directory = NewDirectory::new(cluster, member_id, last, store);
@@ -271,12 +271,14 @@ fn of_backup(
 /// `RAFT_RESTORE_BUMP_REVISION` says. Returns the position of etcd's snapshot too.
 fn bumped(
     config: &NodeConfig,
+    cluster: &Cluster,
     machine: Machine,
     saved_at: Position,
 ) -> Result<(Machine, Position), Error> {
     let saved = machine.store().revision();
     let revision = if config.restore_bump_is_auto {
-        reverted_revision(saved, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        reverted_revision(saved, cluster.peers.len(), now)
     } else {
         saved.checked_add_unsigned(config.restore_bump_revision)
     };

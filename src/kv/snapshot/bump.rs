@@ -27,8 +27,8 @@ const EPOCH: Duration = Duration::from_hours(490_896);
 /// guards against a clock that is far ahead.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
-/// What a revert from a backup adds to the revision. Its members cannot agree on a time, because
-/// they do not contact each other. So they add the revision that the clock reaches in 2041.
+/// What a revert of several members from a backup adds to the revision. They cannot agree on a
+/// time, because they do not contact each other. So they add what the clock reaches in 2041.
 const REVERT_BUMP: i64 = 50_000_000_000_000;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -55,9 +55,12 @@ pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
     }
 }
 
-/// The revision at which etcd starts after a revert from a backup at `revision`. `None` if a
-/// restore or forced restart before the Unix time `now` may have given a higher one.
-pub(crate) fn reverted_revision(revision: i64, now: Duration) -> Option<i64> {
+/// The revision at which etcd starts after a revert of `members` from a backup at `revision`.
+/// `None` if a restore or forced restart before the Unix time `now` may have given a higher one.
+pub(crate) fn reverted_revision(revision: i64, members: usize, now: Duration) -> Option<i64> {
+    if members == 1 {
+        return Some(raised_revision(revision, now));
+    }
     revision.checked_add(REVERT_BUMP).filter(|raised| is_ahead_of_clock(*raised, now))
 }
 
@@ -128,10 +131,16 @@ mod tests {
     fn revert_exceeds_every_restore_before_it_or_gives_no_revision() {
         let in_year = |year: u64| EPOCH + Duration::from_hours((year - 2026) * 365 * 24);
         for year in [2026, 2027, 2040] {
-            let reverted = reverted_revision(7, in_year(year));
+            let reverted = reverted_revision(7, 3, in_year(year));
             assert_eq!(reverted, Some(7 + REVERT_BUMP), "all members must get the same");
-            assert!(reverted > Some(raised_revision(7, in_year(year))));
+            let restored = Some(raised_revision(7, in_year(year)));
+            assert!(reverted > restored);
+            assert_eq!(
+                reverted_revision(7, 1, in_year(year)),
+                restored,
+                "one member needs no agreement"
+            );
         }
-        assert_eq!(reverted_revision(7, in_year(2043)), None);
+        assert_eq!(reverted_revision(7, 3, in_year(2043)), None);
     }
 }

@@ -52,7 +52,8 @@ impl Plan {
         if config.restore_bump_is_auto && is_ahead_of_clock(saved_revision, now) {
             warn!(
                 "the backup's revision is ahead of this machine's clock, so the bump `auto` may be \
-                 too low. Check the clock, and restart all clients after the restore"
+                 too low. The cause is a wrong clock, or an earlier bump by a number or by a \
+                 revert. Restart all clients after the restore"
             );
         }
         Ok(Self::of_bumped(saved_revision, &bump(config, backup, Some(raised))?))
