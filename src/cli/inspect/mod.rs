@@ -132,5 +132,5 @@ fn read(path: &Path) -> Result<Found, String> {
     let file = OnDisk::open(path).map_err(unreadable)?;
     let content = Content::check(&file)
         .and_then(|content| Ok((content, backup::largest_prefixes(&file, PREFIXES_SHOWN)?)));
-    Ok(Found::Backup(BackupView::of(path, metadata.len(), content)))
+    Ok(Found::Backup(BackupView::of(path, metadata.len(), backup::has_hash(&file), content)))
 }

@@ -125,6 +125,9 @@ fn backup(out: &mut String, view: &BackupView) -> Written {
         writeln!(out, "  keys           {}", view.keys)?;
         writeln!(out, "  leases         {}", view.leases)?;
         writeln!(out, "  users, roles   {}, {}", view.users, view.roles)?;
+        if !view.has_hash {
+            writeln!(out, "  hash           none, so damage to a value cannot be detected")?;
+        }
     }
     if !view.largest_prefixes.is_empty() {
         writeln!(out, "\nlargest prefixes, as the quota counts them")?;

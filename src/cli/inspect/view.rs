@@ -262,6 +262,8 @@ impl DirectoryView {
 pub(super) struct BackupView {
     pub(super) path: String,
     pub(super) file_bytes: u64,
+    /// Without a hash, only the file's structure was checked.
+    pub(super) has_hash: bool,
     pub(super) revision: i64,
     /// The number of keys. For a file written by etcd, the number of key versions.
     pub(super) keys: u64,
@@ -282,6 +284,7 @@ impl BackupView {
     pub(super) fn of(
         path: &Path,
         file_bytes: u64,
+        has_hash: bool,
         content: Result<(Content, Vec<(String, u64)>), backup::Error>,
     ) -> Self {
         let path = path.display().to_string();
@@ -295,6 +298,7 @@ impl BackupView {
         Self {
             path,
             file_bytes,
+            has_hash,
             revision: content.revision,
             keys: content.changes,
             leases: content.leases,

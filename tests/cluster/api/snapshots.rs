@@ -1,6 +1,7 @@
 //! Tests of snapshots as `etcdctl snapshot save` receives them, and clusters that are restored from
 //! them.
 
+use harness::steps::inspections::inspected;
 use harness::{Client, Cluster, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
@@ -132,6 +133,7 @@ async fn restore_from_an_unusable_snapshot_fails_at_startup_and_gives_the_reason
     let status = cluster.member(1).exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(CONFIGURATION), "a wrong hash is never skipped");
     std::fs::write(&file, without_hash).expect("a file");
+    assert_eq!(inspected(&file.display().to_string()).1["has_hash"], false);
     cluster.member(1).start();
     cluster.settled().await;
     let value = cluster.client(1).value("t2").await.expect("a read");
