@@ -34,7 +34,7 @@ const ROWS: &[(&str, &str, &[Scenario])] = &[
     ),
     ("a cluster that emptied members formed", "the older cluster", &[two_histories]),
     (
-        "a second restore of a backup, with `auto`",
+        "a second restore of a backup",
         "the first restore, with more writes and `RAFT_RESTORE` still set",
         &[restored_twice],
     ),
