@@ -18,7 +18,6 @@ use crate::api;
 use crate::api::ClientConnection;
 use crate::api::admin;
 use crate::api::gateway;
-use crate::api::peer::membership::Guards;
 use crate::config::{AutoCompaction, Endpoint, NodeConfig};
 use crate::handlers;
 use crate::net::dial;
@@ -118,28 +117,26 @@ impl Consensus {
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
         let remedies = Remedies::new(config, identity);
         let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
-        let admission = guards::admission(config, identity, handle);
+        let Network { messages, directories, survey, peer_calls, tunnels, host, .. } = network;
+        let directories = Arc::new(Mutex::new(directories));
+        let guards = guards::of(config, identity, handle, &directories, &security.client);
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
         let token_hash = Token::of(config, identity).map(|token| token.0);
-        let call_back = guards::call_back(config, &client);
         let has_archive = config.archiving.is_some();
         let lateness = lateness(config, &driver.metrics);
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
                 let mut server = transport::server_builder(&transport_config);
-                let Network { messages, directories, survey, peer_calls, tunnels, .. } = network;
                 let members = handle.member_registry();
-                let directories = Arc::new(Mutex::new(directories));
                 let member = survey::Member {
                     events: messages.clone(),
                     handle: handle.clone(),
                     directories: Arc::clone(&directories),
                     client: client.clone(),
                 };
-                let callers = guards::callers(handle.status().node_id, &directories);
-                let (surveys, links) = survey::start(survey, member, callers.clone());
+                let (surveys, links) = survey::start(survey, member, guards.callers.clone());
                 let inbox = DriverInbox::new(
                     messages,
                     members.clone(),
@@ -147,7 +144,7 @@ impl Consensus {
                     links,
                     remedies,
                     round_trips,
-                    network.host,
+                    host,
                 );
                 let (transport, raft) = transport::start(
                     transport_config,
@@ -163,7 +160,6 @@ impl Consensus {
                 let votes = inbox.clone().vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
                 let routes = routes.add_service(tunnels);
-                let guards = Guards { callers, admission, call_back };
                 let routes = api::peer_routes(membership, guards, votes, routes);
                 let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),

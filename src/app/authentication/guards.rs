@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::api::peer::admission::{Admission, Policy, RootHash};
 use crate::api::peer::call_back::CallBack;
 use crate::api::peer::callers::Callers;
+use crate::api::peer::membership::Guards;
 use crate::app::tasks::survey::SharedDirectories;
 use crate::config::NodeConfig;
 use crate::kv::ROOT;
@@ -17,8 +18,22 @@ use crate::raft::NodeId;
 use crate::start::Identity;
 use crate::transport::PeerClient;
 
+pub(in crate::app) fn of(
+    config: &NodeConfig,
+    identity: &Identity,
+    handle: &Handle,
+    directories: &SharedDirectories,
+    client: &PeerClient,
+) -> Guards {
+    Guards {
+        callers: callers(identity.node_id(), directories),
+        admission: admission(config, identity, handle),
+        call_back: call_back(config, client),
+    }
+}
+
 /// Recognises members by the `directories` that member `own` has recorded.
-pub(in crate::app) fn callers(own: NodeId, directories: &SharedDirectories) -> Callers {
+fn callers(own: NodeId, directories: &SharedDirectories) -> Callers {
     let directories = Arc::clone(directories);
     Callers::new(move |id, directory| {
         let directories = directories.locked();
@@ -30,11 +45,7 @@ pub(in crate::app) fn callers(own: NodeId, directories: &SharedDirectories) -> C
     })
 }
 
-pub(in crate::app) fn admission(
-    config: &NodeConfig,
-    identity: &Identity,
-    handle: &Handle,
-) -> Admission {
+fn admission(config: &NodeConfig, identity: &Identity, handle: &Handle) -> Admission {
     let demands_certificates =
         config.client_tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
     let policy = Policy {
@@ -58,7 +69,7 @@ fn root_hash(handle: Handle) -> RootHash {
 }
 
 /// Creates the caller of applicants, which dials the same addresses as the transport.
-pub(in crate::app) fn call_back(config: &NodeConfig, client: &PeerClient) -> CallBack {
+fn call_back(config: &NodeConfig, client: &PeerClient) -> CallBack {
     let overrides = config.peer_overrides.iter().map(|peer| (peer.id.into(), peer.addr.clone()));
     CallBack::new(client.dialer.clone(), client.metadata(), overrides.collect())
 }
