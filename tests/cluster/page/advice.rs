@@ -73,6 +73,7 @@ async fn console_warns_about_a_fenced_member_until_the_member_is_rebuilt() {
     for id in [1, 2] {
         empty(&mut cluster, id);
         cluster.member(id).set("RAFT_RESTORE", &file);
+        cluster.member(id).set("RAFT_BOOTSTRAP", "majority");
         cluster.restart(id);
     }
     cluster.settled_among(&[1, 2]).await;
