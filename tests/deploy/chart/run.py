@@ -41,20 +41,15 @@ README = f"{CHART}/README.md"
 PLAIN_IMAGE = "--set=image.tag=latest"
 BITNAMI_VALUES = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
-RELEASE_ROWS = Path(".ci/releases").read_text().splitlines()
-RELEASES = dict(row.split() for row in RELEASE_ROWS if not row.startswith("#"))
+PREVIOUS_COMMIT = Path(".ci/releases").read_text().split()[-1]
 
 
-def earlier_release(space: Namespace, version: str = "0.2.0") -> Path:
+def previous_release(space: Namespace) -> Path:
     """Its folder deploy."""
     archive = SCRATCH / f"{space.namespace}-previous.tar"
-    run(f"git -c safe.directory=* archive --output={archive} {RELEASES[version]}:deploy")
+    run(f"git -c safe.directory=* archive --output={archive} {PREVIOUS_COMMIT}:deploy")
     shutil.unpack_archive(archive, archive.with_suffix(""))
     return archive.with_suffix("")
-
-
-def earlier_chart(space: Namespace, version: str = "0.2.0") -> str:
-    return str(earlier_release(space, version) / "helm")
 
 
 def certificates(space: Namespace) -> Path:
@@ -234,34 +229,10 @@ def dependency_forms_a_cluster_with_a_password(space: Namespace) -> None:
     space.helm_test()
 
 
-def chart_0_3_is_upgraded_and_downgraded(space: Namespace) -> None:
-    space.login = "--user=root:kept"
-    space.helm("install", "--set=auth.rootPassword=kept", chart=earlier_chart(space, "0.3.0"))
-    space.begin(3)
-    members = space.members()
-    with under_load(space):
-        refusal = space.helm("upgrade", "--reuse-values", "--set=replicas=1", succeeds=False)
-        assert "Upgrade with 3 replicas first" in refusal, refusal
-        space.helm("upgrade", "--reuse-values")
-        space.has(3)
-        space.helm("upgrade", "--reuse-values", "--set=replicas=4")
-        space.has(4)
-        space.release("rollback store 1")
-        space.has(3)
-    assert space.members() == members
-
-
-def chart_0_4_is_upgraded_and_downgraded(space: Namespace) -> None:
-    upgrade_and_downgrade(space, "0.4.0")
-
-
 def previous_chart_is_upgraded_and_downgraded(space: Namespace) -> None:
-    upgrade_and_downgrade(space, list(RELEASES)[-1])
-
-
-def upgrade_and_downgrade(space: Namespace, version: str) -> None:
+    chart = str(previous_release(space) / "helm")
     space.login = "--user=root:kept"
-    space.helm("install", "--set=auth.rootPassword=kept", chart=earlier_chart(space, version))
+    space.helm("install", "--set=auth.rootPassword=kept", chart=chart)
     space.begin(3)
     members = space.members()
     with under_load(space):
@@ -427,47 +398,6 @@ def commands_work_in_pods_with_tls(space: Namespace) -> None:
     space.has(2)
 
 
-def upgrade_keeps_the_members(space: Namespace, *values: str) -> None:
-    """From the chart of the previous release, whose pods run."""
-    members, ordinals = space.members(), list(space.pods())
-    secrets = [(space.volume(pod) / "peer-secret").read_text() for pod in ordinals]
-    with under_load(space):
-        space.helm("upgrade", "--reuse-values", *values)
-        assert "hold.sh" in space.get(f"configmap {space.name}")["data"]
-        space.has(len(members))
-    assert not any("initContainers" in pod["spec"] for pod in space.pods().values())
-    assert space.members() == members
-    assert secrets == [(space.volume(pod) / "peer-secret").read_text() for pod in ordinals]
-
-
-def chart_0_2_is_upgraded_and_downgraded(space: Namespace) -> None:
-    chart, password = earlier_chart(space), "--set=auth.rootPassword=kept"
-    space.login = "--user=root:kept"
-    space.helm("install", password, "--set=replicas=2", chart=chart)
-    space.begin(2)
-    # Pod 2 then has another id than its ordinal.
-    space.helm("upgrade", password, "--set=replicas=1", chart=chart)
-    space.has(1)
-    space.kubectl(f"delete pvc data-{space.name}-2")
-    space.helm("upgrade", password, "--set=replicas=3", chart=chart)
-    space.has(3)
-    upgrade_keeps_the_members(space)
-    members = space.members()
-    space.kubectl(f"delete pvc data-{space.name}-2 --wait=false")
-    space.kubectl(f"delete pod {space.name}-2")
-    space.has(3)
-    space.release("rollback store 3")
-    space.has(3)
-    assert space.members() == members
-
-
-def chart_0_2_on_bitnami_volumes_is_upgraded(space: Namespace) -> None:
-    space.run_bitnami(3)
-    space.helm("install", BITNAMI_VALUES, chart=earlier_chart(space))
-    space.has(3)
-    upgrade_keeps_the_members(space)
-
-
 def bitnami_volumes_are_migrated(space: Namespace) -> None:
     space.run_bitnami(3)
     assert "claims of Bitnami's chart" in space.helm("install", SAME_NAME, succeeds=False)
@@ -529,7 +459,7 @@ def render(overlay: Path) -> str:
 
 def manifests_update_one_pod_at_a_time(space: Namespace) -> None:
     space.name = "raft-node"
-    overlay, previous = certificates(space), earlier_release(space) / "kubernetes/tls"
+    overlay, previous = certificates(space), previous_release(space) / "kubernetes/tls"
     shutil.copytree(overlay / "certificates", previous / "certificates")
     space.kubectl("apply -f -", render(previous))
     space.begin(3)
@@ -586,20 +516,16 @@ def kubeadms_etcd_is_migrated(space: Namespace) -> None:
 # The long ones come first.
 TESTS = [
     empty_volumes_never_outvote_data,
-    chart_0_2_is_upgraded_and_downgraded,
     bitnami_volumes_are_migrated,
     members_follow_helm_upgrade_and_helm_rollback,
     members_follow_rendered_manifests,
     dependency_forms_a_cluster_with_a_password,
     *migration.TESTS,
-    chart_0_3_is_upgraded_and_downgraded,
-    chart_0_4_is_upgraded_and_downgraded,
     previous_chart_is_upgraded_and_downgraded,
     failed_upgrade_costs_no_voter,
     longest_names_resolve,
     readme_commands_check_and_rebuild_a_member,
     update_keeps_the_quorum,
-    chart_0_2_on_bitnami_volumes_is_upgraded,
     manifests_update_one_pod_at_a_time,
     lost_majority_is_forced_or_restored,
     commands_work_in_pods_with_tls,
