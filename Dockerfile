@@ -2,7 +2,7 @@
 # builds with BuildKit and with the legacy builder alike, so it uses neither `RUN --mount` nor
 # heredocs.
 
-ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG RUST_IMAGE=rust:1.100-slim-bookworm
 
 FROM ${RUST_IMAGE} AS tools
 COPY deploy/etcd-tools /

@@ -28,7 +28,7 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
-          rust-version: "1.95.0"
+          rust-version: "1.100.1"
 
   stages:
     runs-on: ubuntu-24.04
@@ -81,7 +81,7 @@ jobs:
             --env IS_LANDING --volume /var/lib/docker --volume "$PWD:/src" \
             --volume "$RUNNER_TEMP/cache:/cache" \
             --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
-            rust:1.95-bookworm bash -euc "$SCRIPT"
+            rust:1.100-bookworm bash -euc "$SCRIPT"
       - uses: actions/cache/save@v4
         if: env.IS_LANDING == 'true' && steps.cache.outputs.cache-hit != 'true'
         with:
