@@ -320,6 +320,7 @@ def migration_checks_settings_policies_and_size(space: Namespace) -> None:
     for line in (*CHECK, STOP):
         migration.type(line)
     migration.start()
+    space.login = "--user=root:new"
     migration.assert_runs("raft-node")
 
 
@@ -436,6 +437,7 @@ def migration_works_by_rendering_alone(space: Namespace) -> None:
     space.kubectl("delete secret --selector=owner=helm")
     space.kubectl("annotate statefulset,service --all meta.helm.sh/release-name-")
     apply = "helm template RELEASE CHART --values VALUES --skip-tests | kubectl apply -f -"
+    space.enable_authentication("old")
     with under_load(space):
         assert "Forbidden" in migration.type(f"{apply} --dry-run=server", succeeds=False)
         migration.values["auth"] = {"rbac": {"create": True}}
