@@ -33,7 +33,9 @@ DEPENDENCIES=$COMPILER-$(cat Cargo.lock Cargo.toml | digest)
 # copy_build FROM TO: between target folders, without the linked programs at their top.
 copy_build() {
     mkdir -p "$2/debug"
-    cp -a "$1"/debug/{.fingerprint,build,deps} "$2/debug"
+    cp -a "$1"/debug/build "$2/debug"
+    # `cargo clean` refuses a folder without this tag.
+    cp "$1/CACHEDIR.TAG" "$2"
 }
 
 # newest_dependencies KIND: the folder that was built last by this compiler, for any manifest.

@@ -15,11 +15,12 @@ pub fn drill() -> PathBuf {
 
 /// The path of the binary `name`, from `CARGO_BIN_EXE_<name>`. The variable is read at run time,
 /// because cargo does not set it when it compiles this crate. If a suite is started without cargo,
-/// the binary is in the parent of the suite's folder `deps`.
+/// the binary is in a folder above the suite.
 fn built(name: &str) -> PathBuf {
     let above = || {
         let suite = env::current_exe().expect("a program has a path");
-        suite.ancestors().nth(2).expect("the suite is in cargo's target folder").join(name)
+        let mut candidates = suite.ancestors().map(|folder| folder.join(name));
+        candidates.find(|path| path.is_file()).expect("the suite is in cargo's target folder")
     };
     env::var_os(format!("CARGO_BIN_EXE_{name}")).map_or_else(above, PathBuf::from)
 }
