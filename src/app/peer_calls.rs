@@ -132,7 +132,7 @@ impl PeerReports for CallsByTransport {
     }
 
     fn contacts(&self) -> Vec<PeerContact> {
-        let peers = self.0.get().map(PeerCalls::counts).unwrap_or_default();
+        let peers = self.0.get().map_or_default(PeerCalls::counts);
         let contact = |PeerCounts { id, reached, last_contact, .. }| PeerContact {
             id,
             reached,

@@ -38,7 +38,7 @@ pub(super) fn scrape(
         metrics.quota_bytes.set(handle.space().level().quota_bytes);
         metrics.disk_free_bytes.set(handle.disk_space().free_bytes());
         metrics.disk_full.set(i64::from(handle.disk_space().is_short()));
-        let counts = peer_calls.get().map(PeerCalls::counts).unwrap_or_default();
+        let counts = peer_calls.get().map_or_default(PeerCalls::counts);
         metrics.peer_traffic.set(counts.into_iter().map(traffic).collect());
         note_conditions(&metrics.conditions, &operations, &security);
         advice::export(handle, &overview, &metrics.conditions);

@@ -85,7 +85,7 @@ pub(crate) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
             _ => return None,
         };
         let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
-        Some((main, u32::try_from(sub).ok()?, deleted)).filter(|_| (1..i64::MAX).contains(&main))
+        (1..i64::MAX).contains(&main).then_some((main, u32::try_from(sub).ok()?, deleted))
     };
     parse().ok_or(Error::Content("a stored revision number is invalid"))
 }

@@ -169,7 +169,7 @@ fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
 fn explain(error: &clap::Error, arguments: &[OsString]) -> String {
     // Take the flag from the arguments, not from clap's error: clap reads `-data-dir`, which etcd
     // accepts, as `-d`.
-    let first = arguments.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+    let first = arguments.first().map_or_default(|word| word.to_string_lossy());
     let flag = first.split('=').next().unwrap_or_default();
     if ETCDCTL_COMMANDS.contains(&flag) {
         return format!("error: '{flag}' is a command of the client: run `etcdctl {flag} …`");

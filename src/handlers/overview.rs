@@ -232,7 +232,7 @@ impl Overview {
 
     /// The past outages of `member`, oldest first. An ongoing outage is not included.
     pub(crate) fn outages(&self, member: NodeId) -> Vec<Outage> {
-        self.polled().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
+        self.polled().get(&member).map_or_default(|known| known.outages.clone().into())
     }
 
     /// The last report of `member`, if it has arrived since `time`.
@@ -373,7 +373,7 @@ impl Overview {
         let result = if self.0.views.receiver_count() == 0 && lost().is_some() {
             Err("not connected".to_owned())
         } else {
-            let load = self.polled().get(&id).map(|known| known.load.clone()).unwrap_or_default();
+            let load = self.polled().get(&id).map_or_default(|known| known.load.clone());
             self.report(id, load).await
         };
         let unreachable_for =
@@ -424,7 +424,7 @@ impl Overview {
             MemberView {
                 member,
                 report: known.and_then(|known| known.report.clone()),
-                load: known.map(|known| known.load.clone()).unwrap_or_default(),
+                load: known.map_or_default(|known| known.load.clone()),
                 silent: failed.map(|failed| (failed.since.elapsed(), failed.why.clone())),
                 has_stopped: failed.is_some_and(|failed| failed.is_stop),
                 lags,

@@ -46,7 +46,7 @@ pub fn fatal(code: u8, why: &str) -> ! {
 /// of its threads must not look alive.
 pub fn assertions_end_the_process() {
     std::panic::set_hook(Box::new(|panic| {
-        let place = panic.location().map(ToString::to_string).unwrap_or_default();
+        let place = panic.location().map_or_default(ToString::to_string);
         let message = panic.payload_as_str().unwrap_or("assertion failed");
         let backtrace = std::backtrace::Backtrace::capture();
         fatal(BUG, &format!("bug at {place}: {message}\n{backtrace}"));

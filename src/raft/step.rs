@@ -105,10 +105,7 @@ impl RaftNode {
             // Follow a leader only if it is known to belong to the cluster. An unknown leader may
             // have joined recently, so `may_claim_to_lead` asks the other members about it.
             Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
-                if !self.may_claim_to_lead(from) {
-                    return false;
-                }
-                true
+                if self.may_claim_to_lead(from) { true } else { return false }
             }
             Body::RequestVote { last, pre_vote, transfer } => {
                 let request = VoteRequest {
@@ -146,10 +143,11 @@ impl RaftNode {
             | Body::ReadIndex { .. }
             | Body::ReadIndexReply { .. }
             | Body::Refused { .. } => {
-                if !self.membership.contains(from) {
+                if self.membership.contains(from) {
+                    true
+                } else {
                     return false;
                 }
-                true
             }
         };
         // A leader adopts a higher term too. Example: member 3 is in term 5 and refuses the appends

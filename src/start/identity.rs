@@ -60,7 +60,7 @@ impl Identity {
         let others = others.filter_map(|member| member.address.parse().ok());
         let join = config.join.iter().cloned().chain(others).collect();
         let own = outcome.members.iter().find(|member| member.id == id);
-        let own = own.map(|member| member.address.clone()).unwrap_or_default();
+        let own = own.map_or_default(|member| member.address.clone());
         let identity = Self::new(config, id.into(), config.peers.clone(), join);
         Self { imported: Some(outcome), ..identity.known_at(config, &own) }
     }

@@ -317,7 +317,7 @@ async fn lab_token_faults_invalidate_the_applications_tokens() {
         };
         assert_ne!(status().await, Some(401));
         lab.order(&format!("fault {fault} {LONG}")).expect("a fault");
-        let expected = Some(401).filter(|_| !is_reset);
+        let expected = (!is_reset).then_some(401);
         eventually(fault, async || match status().await {
             found if found == expected => Ok(()),
             other => Err(format!("{other:?}")),

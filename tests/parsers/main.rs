@@ -270,7 +270,7 @@ fn etcd_file(directory: &str, kind: &str) -> Vec<u8> {
     let entries = std::fs::read_dir(format!("{testdata}/{directory}/member/{kind}"));
     let mut paths = entries.expect("a fixture").map(|entry| entry.expect("an entry").path());
     let path = paths.find(|path| path.extension().is_some_and(|ending| ending == kind));
-    let mut bytes = path.map(|path| std::fs::read(path).expect("a fixture")).unwrap_or_default();
+    let mut bytes = path.map_or_default(|path| std::fs::read(path).expect("a fixture"));
     if kind == "wal" {
         let end = bytes.iter().rposition(|byte| *byte != 0).expect("it has records");
         bytes.truncate(end + 16);

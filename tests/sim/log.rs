@@ -46,7 +46,7 @@ impl Log {
 
     fn accounts_at(&self, index: u64) -> Accounts {
         let last = self.accounts.range(..=index).next_back();
-        last.map(|(_, accounts)| accounts.clone()).unwrap_or_default()
+        last.map_or_default(|(_, accounts)| accounts.clone())
     }
 
     /// Whether `sender` was allowed to watch `keys` at some time between the creation of `revision`

@@ -272,7 +272,6 @@ impl Simulator {
     }
 
     /// Prints a line, if a trace is requested.
-    #[expect(clippy::print_stdout, reason = "the user asked for the trace")]
     pub fn print_trace(&self, what: impl FnOnce() -> String) {
         if self.verbose {
             println!("{:11.6} {}", self.now_us as f64 / 1e6, what());

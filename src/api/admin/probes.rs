@@ -72,7 +72,7 @@ pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<()
         // Fail at once, because a linearizable read would block the probe until its timeout.
         let conditions = server.handle().conditions();
         let awaited = conditions.start_awaits.as_ref().or(conditions.survey_awaits.as_ref());
-        let awaited = awaited.map(|awaited| format!(": it {awaited}")).unwrap_or_default();
+        let awaited = awaited.map_or_default(|awaited| format!(": it {awaited}"));
         return Err(format!("this member has not received the cluster's data yet{awaited}"));
     }
     if let Some(obstacle) = server.write_obstacle()

@@ -158,7 +158,7 @@ impl Context {
 }
 
 pub(crate) fn traffic_of(connection: Option<&ClientConnection>) -> Traffic {
-    connection.map(|known| known.traffic.clone()).unwrap_or_default()
+    connection.map_or_default(|known| known.traffic.clone())
 }
 
 /// Identifies the caller of a request that one of tonic's generated servers has decoded.

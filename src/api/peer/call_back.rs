@@ -76,7 +76,7 @@ impl CallBack {
         let occupant = occupant(&answer, id, token);
 
         let caller = claim.extensions.get::<PeerConnection>().and_then(|from| from.address);
-        let caller = caller.map(|from| from.ip().to_canonical().to_string()).unwrap_or_default();
+        let caller = caller.map_or_default(|from| from.ip().to_canonical().to_string());
         let application = Application { id, directory, caller };
         if handle.conditions().refused_applicants.admits(application, occupant, clock::unix_ms()) {
             return Ok(());

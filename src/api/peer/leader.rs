@@ -61,5 +61,5 @@ pub fn lease_times(times: Vec<Option<LeaseTime>>) -> Vec<wire::LeaseTime> {
         granted_ttl_s,
         remaining_s,
     };
-    times.into_iter().map(|found| found.map(time).unwrap_or_default()).collect()
+    times.into_iter().map(|found| found.map_or_default(time)).collect()
 }

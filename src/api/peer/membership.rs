@@ -258,7 +258,7 @@ impl Membership for MembershipService {
             return Err(Status::invalid_argument(format!("node {id} cannot replace itself")));
         }
         let address = parse_address(&address)?;
-        let directory = Some(DirectoryId(directory_id)).filter(|_| directory_id != 0);
+        let directory = (directory_id != 0).then_some(DirectoryId(directory_id));
         let claim = Claim {
             id,
             address: &address,

@@ -155,7 +155,7 @@ fn decode_ancestry(ancestry: &wire::ReportAncestry) -> Result<Ancestry, Status> 
         return Err(Status::invalid_argument("the report has too many forces"));
     }
     let force = |&wire::ClusterForce { left, by, first, at_ms }| {
-        let first = first.map(decode_entry).unwrap_or_default();
+        let first = first.map_or_default(decode_entry);
         Ok(Force { left, by: decode_id(by)?, first, at_ms })
     };
     let restore = |wire::RestorePoint { hash, revision }| RestorePoint { hash, revision };
@@ -253,7 +253,7 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         ..Default::default()
     });
     let extension: Option<wire::ReportAncestry> = attachment(metadata, ANCESTRY)?;
-    let first = details.forced_at.map(decode_entry).unwrap_or_default();
+    let first = details.forced_at.map_or_default(decode_entry);
     let ancestry = match &extension {
         Some(extension) => decode_ancestry(extension)?,
         None => Ancestry { restore: None, forces: legacy::forces(id, &report.left, first) },
@@ -297,8 +297,8 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         is_rolled_back: report.rolled_back,
         is_unused: report.unused,
         leads: report.leads,
-        last: report.last.map(decode_entry).unwrap_or_default(),
-        committed: report.committed.map(decode_entry).unwrap_or_default(),
+        last: report.last.map_or_default(decode_entry),
+        committed: report.committed.map_or_default(decode_entry),
         probe: report
             .probe
             .map(|id| Probe { id: decode_entry(id), checksum: report.probe_checksum }),

@@ -153,7 +153,7 @@ impl Multiplexer {
             None => Client::Grpc,
         };
         let failover = Failover { method, client, has_deadline: timeout.is_some() };
-        let arrival = connection.map(|known| known.goaway.arrival()).unwrap_or_default();
+        let arrival = connection.map_or_default(|known| known.goaway.arrival());
         let is_surplus = method.service == WATCH
             && connection.is_some_and(|known| !known.has_room_for_watches());
         let head = Head { at, failover, timeout, arrival, is_surplus };

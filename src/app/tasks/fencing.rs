@@ -67,6 +67,7 @@ pub(crate) async fn record(fence: Fence, disk: &RealDisk, is_unused: bool) -> St
 }
 
 /// Makes one attempt to write `fence`.
+#[expect(clippy::result_large_err, reason = "a member is fenced at most once")]
 pub(crate) async fn write(fence: &Fence, disk: &RealDisk) -> Result<(), UnwrittenFence> {
     let attempt = timeout(WRITE_TIMEOUT, write_off_loop(fence.clone(), disk.clone()));
     let error = match attempt.await {

@@ -224,7 +224,7 @@ fn describe(error: &dyn std::error::Error) -> String {
     let shown = |error: &dyn std::error::Error| without_passwords(&error.to_string());
     let mut text: String = shown(error).chars().take(ERROR_CHARS_MAX).collect();
     let root = std::iter::successors(error.source(), |cause| cause.source()).last();
-    let root = root.map(shown).unwrap_or_default();
+    let root = root.map_or_default(shown);
     if root.len() < ERROR_CHARS_MAX && !text.contains(&root) {
         text = format!("{text}: {root}");
     }

@@ -204,7 +204,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 sleep(self.settings.interval).await;
             }
             self.state.replace(State::Observing);
-            return self.observe().await;
+            self.observe().await
         };
         let mut may_continue = true;
         loop {

@@ -102,7 +102,7 @@ impl Tally {
              To select fewer changes, use --revision, --deletions or --by USER.{}",
             grouped(self.count),
             undo(first, last),
-            largest.map(|text| format!("\n{text}")).unwrap_or_default()
+            largest.map_or_default(|text| format!("\n{text}"))
         ))
     }
 }
@@ -117,7 +117,7 @@ struct Summary {
 impl Summary {
     /// Summarises the keys of one change. All keys must share their first `shared` bytes.
     fn of(changed: &[KeyChange], shared: usize) -> Self {
-        let mut place = changed.first().map(|first| first.key.to_vec()).unwrap_or_default();
+        let mut place = changed.first().map_or_default(|first| first.key.to_vec());
         for KeyChange { key, .. } in changed {
             place.truncate(place.iter().zip(key).take_while(|(left, right)| left == right).count());
         }

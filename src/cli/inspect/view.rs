@@ -165,7 +165,7 @@ impl SnapshotView {
             content_bytes: report.content_bytes,
             node_id: report.identity.map(|identity| identity.node_id.get()),
             last: meta.map(|meta| EntryView::of(meta.last)),
-            members: meta.map(|meta| members(&meta.config)).unwrap_or_default(),
+            members: meta.map_or_default(|meta| members(&meta.config)),
             needed: report.needed,
             damages: report.damage.iter().map(DamageView::of).collect(),
         }

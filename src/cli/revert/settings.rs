@@ -163,7 +163,7 @@ mod tests {
             let record = Record { is_https: true, data_dir, wal_dir, ..<_>::default() };
             let recorded = Recorded { record, path: FILE.into() };
             let checked = recorded.check(Path::new("/no/data"), given.map(Path::new), is_https);
-            let why = checked.err().map(|why| why.to_string()).unwrap_or_default();
+            let why = checked.err().map_or_default(|why| why.to_string());
             assert!(why.contains(expected) && why.is_empty() == expected.is_empty(), "{why}");
         }
     }

@@ -395,7 +395,7 @@ fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Clus
             let why = "has no recorded peer URL. List all members in --initial-cluster";
             Error::refused(format!("member {:x} {why}", id.get()))
         })?;
-        let name = members.published(*id).map(|attributes| attributes.name).unwrap_or_default();
+        let name = members.published(*id).map_or_default(|attributes| attributes.name);
         Ok(Peer { id: id.get(), name, address, is_learner: !members.voters.contains(id) })
     };
     let peers = members

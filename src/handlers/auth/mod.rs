@@ -117,7 +117,7 @@ impl WatchOwner {
             // removes the permission.
             revision: store.auth().revision(),
         };
-        let identity = self.user.as_ref().map(of).unwrap_or_default();
+        let identity = self.user.as_ref().map_or_default(of);
         store.permits(&identity, Access::Watch(keys))
     }
 }

@@ -45,7 +45,7 @@ impl Hasher {
             version.lease.cast_unsigned(),
         ];
         let mut fixed = [0; 56];
-        for (place, number) in fixed.chunks_exact_mut(8).zip(numbers) {
+        for (place, number) in fixed.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
             place.copy_from_slice(&number.to_le_bytes());
         }
         self.0.update(&fixed);

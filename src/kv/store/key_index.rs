@@ -149,7 +149,7 @@ impl KeyVersions {
         let mut cost = Cost::default();
         if let Some(older) = &mut self.older {
             while older.0.front().is_some_and(is_removed) {
-                cost += older.0.pop_front().map(|version| version.cost()).unwrap_or_default();
+                cost += older.0.pop_front().map_or_default(|version| version.cost());
             }
             if older.0.is_empty() {
                 self.older = None;

@@ -76,7 +76,7 @@ impl Model {
     /// The changes of a revision, in order. Empty if there is no such revision.
     pub fn changes(&self, revision: i64) -> &[Change] {
         let place = usize::try_from(revision - self.base - 1).ok();
-        place.and_then(|place| self.changes.get(place)).map(Vec::as_slice).unwrap_or_default()
+        place.and_then(|place| self.changes.get(place)).map_or_default(Vec::as_slice)
     }
 
     /// The state of `key` at a revision. None if it did not exist.

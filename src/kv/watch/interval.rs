@@ -159,7 +159,6 @@ impl<T> Node<T> {
     }
 }
 
-#[expect(clippy::unnecessary_box_returns, reason = "the parent node stores the result boxed")]
 fn insert<T: Clone + Ord>(
     tree: Tree<T>,
     interval: &Interval,

@@ -69,7 +69,7 @@ impl Socket {
     /// chose.
     pub(crate) fn address(&self) -> String {
         match self {
-            Self::Tcp(tcp) => tcp.local_addr().map(|addr| addr.to_string()).unwrap_or_default(),
+            Self::Tcp(tcp) => tcp.local_addr().map_or_default(|addr| addr.to_string()),
             Self::Unix(file, _) => file.0.display().to_string(),
         }
     }

@@ -221,7 +221,7 @@ impl Watcher {
 
     /// The warnings about the files in use.
     pub(crate) fn warnings(&self) -> Vec<Fault> {
-        self.port.upgrade().map(|port| port.current().material.warnings.clone()).unwrap_or_default()
+        self.port.upgrade().map_or_default(|port| port.current().material.warnings.clone())
     }
 
     /// Polls the files. Returns `Ok` if new files were loaded, or the faults if they are unusable,

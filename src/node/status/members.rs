@@ -104,7 +104,7 @@ impl Members {
                     id,
                     name: name.unwrap_or_default(),
                     peer_addr: String::new(),
-                    client_addrs: client_addr.as_deref().map(client_addrs).unwrap_or_default(),
+                    client_addrs: client_addr.as_deref().map_or_default(client_addrs),
                     learner: false,
                     replica: false,
                 }

@@ -138,7 +138,7 @@ impl Survey {
     /// entry 80. It must not elect member 3, whose log ends at entry 90.
     pub fn floor(&self, local: &Local) -> EntryId {
         let Local { now_ms, log, .. } = local;
-        let lost = self.rollback.as_ref().map(|rollback| rollback.committed).unwrap_or_default();
+        let lost = self.rollback.as_ref().map_or_default(|rollback| rollback.committed);
         mutate!(RolledBackVotes => let lost = EntryId::default());
         if self.led_ms.is_some() || !log.has_history() {
             return lost;

@@ -78,7 +78,7 @@ impl Rules<'_> {
             // The pod continues as the member that its volume records.
             Decision::Resume(owner) => {
                 let initial_members =
-                    record.map(|record| record.initial_members.clone()).unwrap_or_default();
+                    record.map_or_default(|record| record.initial_members.clone());
                 let identity = Identity::new(config, owner.id, initial_members, join);
                 Step::Act(IdentifyAct::Become(self.recall(identity), Record::Nothing))
             }

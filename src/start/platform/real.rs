@@ -159,7 +159,7 @@ impl Platform for RealPlatform<'_> {
     }
 
     fn take_callers(&mut self) -> Vec<Report> {
-        self.port.as_ref().map(EarlyPort::take_callers).unwrap_or_default()
+        self.port.as_ref().map_or_default(EarlyPort::take_callers)
     }
 
     async fn ask(

@@ -144,7 +144,7 @@ impl Fence {
     /// Fences a directory, durably.
     pub fn write<D: Disk>(&self, disk: &D) -> Result<(), Error> {
         with_reserve(disk, || {
-            let reporter = self.reporter.as_ref().map(Reporter::render).unwrap_or_default();
+            let reporter = self.reporter.as_ref().map_or_default(Reporter::render);
             small_file::replace(disk, REPORTER_FILE, &reporter)?;
             small_file::replace(disk, FILE, &self.render())
         })

@@ -35,7 +35,7 @@ impl NewCluster {
     /// `previous` is the member's earlier record, if it has forced a cluster before.
     #[must_use]
     pub fn after(previous: Option<&Self>, left: u64, cluster_id: u64, first: EntryId) -> Self {
-        let earlier = previous.map(|previous| previous.left.as_slice()).unwrap_or_default();
+        let earlier = previous.map_or_default(|previous| previous.left.as_slice());
         let mut left_now = [earlier, &[left]].concat();
         left_now.drain(..left_now.len().saturating_sub(LEFT_MAX));
         Self { cluster_id, left: left_now, first }

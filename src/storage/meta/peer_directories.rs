@@ -213,7 +213,7 @@ impl<D: Disk> PeerDirectories<D> {
 
 /// The recorded directory ids of the peers. Empty if the file cannot be read.
 pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
-    read(disk).ok().flatten().map(|content| content.recorded).unwrap_or_default()
+    read(disk).ok().flatten().map_or_default(|content| content.recorded)
 }
 
 /// The cluster and term with which the member rejoined after losing its previous data directory, if

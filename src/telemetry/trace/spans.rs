@@ -149,7 +149,7 @@ impl Place {
         Span {
             trace_id: Bytes::copy_from_slice(&self.trace.get().to_be_bytes()),
             span_id: bytes(self.id),
-            parent_span_id: self.parent.map(bytes).unwrap_or_default(),
+            parent_span_id: self.parent.map_or_default(bytes),
             name: name.to_owned(),
             kind: SpanKind::Internal.into(),
             start_time_unix_nano: time.from_ns,

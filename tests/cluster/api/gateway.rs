@@ -148,7 +148,7 @@ async fn json_gateway_sends_each_stream_message_as_one_http_chunk() {
         let events = object["result"]["events"].as_array().into_iter().flatten();
         seen.extend(events.map(|event| event["kv"]["value"].clone()));
     }
-    assert!(seen == values);
+    assert_eq!(seen, values);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -358,7 +358,7 @@ const TOKEN_KEYS: [(&str, &str, Option<&str>); 7] = [
 ];
 
 fn key_options(private: &str, public: Option<&str>) -> String {
-    let public = public.map(|name| format!(",pub-key={}", text(name))).unwrap_or_default();
+    let public = public.map_or_default(|name| format!(",pub-key={}", text(name)));
     format!("priv-key={}{public}", text(private))
 }
 

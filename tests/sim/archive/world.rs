@@ -212,10 +212,7 @@ impl World {
         }
         for Committed { at, command, .. } in &self.log[member.applied + 1..] {
             apply(&mut member.machine.write().expect("a lock"), *at, command.as_ref());
-            member
-                .feed
-                .appender()
-                .push(*at, command.as_ref().map(Command::encode).unwrap_or_default());
+            member.feed.appender().push(*at, command.as_ref().map_or_default(Command::encode));
         }
         member.applied = self.log.len() - 1;
     }

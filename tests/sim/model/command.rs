@@ -1,7 +1,5 @@
 //! The model checker's command line: `check`, `mutants` and `list`.
 
-#![expect(clippy::print_stdout, reason = "the commands print tables")]
-
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -3,8 +3,6 @@
 //! The search stores only the fingerprints of visited states, and the paths to the states of the
 //! current level. Because it is breadth-first, the first violation found has a shortest path.
 
-#![expect(clippy::print_stderr, reason = "long searches report their progress")]
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

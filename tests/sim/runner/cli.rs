@@ -1,5 +1,4 @@
 //! The command line of the simulation: sweeps, single seeds, shrinking, and the table of mutants.
-#![expect(clippy::print_stdout, reason = "these commands print reports")]
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -130,7 +130,6 @@ impl Sweep {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "a long sweep reports its progress")]
 fn print_progress(found: &Found, took: Duration) {
     eprintln!(
         "{:6} seeds  {:8.1} h  {:6} elections  {:8} commits  {:3} violations  {:5} s",

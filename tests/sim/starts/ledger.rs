@@ -59,7 +59,7 @@ impl World {
     pub(super) fn held(&self, at: usize) -> Writes {
         let host = &self.hosts[at];
         let replayed = store::inspect(&host.volume.disk(), self.options());
-        let mut writes = replayed.map(|log| store::writes_in(&log.machine)).unwrap_or_default();
+        let mut writes = replayed.map_or_default(|log| store::writes_in(&log.machine));
         writes.extend(host.volume.etcd().iter().flat_map(|data| &data.writes));
         writes
     }

@@ -413,7 +413,7 @@ fn is_overdue(archive: &ArchiveReport) -> bool {
 
 /// How a member went away and when, as a sentence without its subject.
 pub(super) fn absence(view: &MemberView) -> String {
-    let time = whole_seconds(view.silent.as_ref().map(|(time, _)| *time).unwrap_or_default());
+    let time = whole_seconds(view.silent.as_ref().map_or_default(|(time, _)| *time));
     if view.has_stopped {
         format!("stopped cleanly {time} ago, and has not rejoined")
     } else {

@@ -78,6 +78,6 @@ mod tests {
             runtime::connect(&[endpoint.parse().expect("valid")], 1).await.expect("it listens");
         let request = "x".repeat(100_000);
         let answer = links[0].unary::<String>(grpc::PUT, &request, runtime::CONNECT_DEADLINE).await;
-        assert!(answer.expect("an answer") == request);
+        assert_eq!(answer.expect("an answer"), request);
     }
 }

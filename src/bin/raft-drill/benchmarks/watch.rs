@@ -230,7 +230,7 @@ fn record_response(message: Bytes, received: &mut Received) -> Result<(), String
     received.created += u64::from(response.created);
     let now_us = received.began.elapsed().as_micros() as u64;
     for event in response.events {
-        let value = event.kv.map(|kv| kv.value).unwrap_or_default();
+        let value = event.kv.map_or_default(|kv| kv.value);
         if value.len() >= 8 {
             received.latency_us.saturating_record(now_us.saturating_sub((&value[..]).get_u64()));
         }

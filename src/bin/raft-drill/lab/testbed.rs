@@ -331,7 +331,7 @@ impl Testbed {
                 () = goal => {}
             }
         }
-        let of_strike = strike.map(|strike| strike.note()).unwrap_or_default();
+        let of_strike = strike.map_or_default(|strike| strike.note());
         let outcome = self.finish(&fault, &leases).await.map(|note| note + &of_strike);
         let outcome = beginning.and(outcome);
         self.stage.active.send_modify(|active| active.retain(|other| other.id != fault.id));

@@ -125,7 +125,7 @@ impl Operator {
             rng.pick(&[Slip::Abandon, Slip::Skip, Slip::Repeat, Slip::Stagger, Slip::Reboot]);
         let slip_at = rng.between(1, 2 * procedure.steps.len() as u64);
         for (number, step) in (1..).zip(procedure.steps) {
-            let slip = Some(slip).filter(|_| number == slip_at && !self.is_careful);
+            let slip = (number == slip_at && !self.is_careful).then_some(slip);
             self.world
                 .trace(|| format!("operator: {}, step {number}, slip {slip:?}", procedure.heading));
             notes.reached.clone_from(&notes.hosts);

@@ -74,7 +74,7 @@ impl Launcher {
             recorded.launch = Some(launch.clone());
             application.role = Role::Instance(id, launch);
         }
-        let label = instance.map(|id| format!("{id}: ")).unwrap_or_default();
+        let label = instance.map_or_default(|id| format!("{id}: "));
         application.readers = vec![
             self.stage.read_output(output, label.clone(), (!self.is_quiet).then(io::stdout)),
             self.stage.read_output(errors, label, (!self.is_quiet).then(io::stderr)),
@@ -120,8 +120,7 @@ impl Launcher {
         let Some(how) = failure(Some(status)) else { return Ok(stdout) };
         let errors = String::from_utf8_lossy(&stderr);
         let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
-        Err(how
-            + &complaint.map(|line| format!(" ({})", printable(line.trim()))).unwrap_or_default())
+        Err(how + &complaint.map_or_default(|line| format!(" ({})", printable(line.trim()))))
     }
 
     async fn execute(&self, mut command: Command) -> Result<Output, String> {

@@ -157,7 +157,7 @@ impl Probe {
                 Self::HealthCheck => return Err("is a health check".to_owned()),
             };
             let url = expand(template, id, number).ok_or("has no valid URL")?;
-            let body = number.map(|number| number.to_string()).unwrap_or_default();
+            let body = number.map_or_default(|number| number.to_string());
             let silence = |why| format!("gave no answer: {why}");
             let response = request::send(launcher, id, (method, &url, body)).await;
             let response = response.map_err(silence)?;

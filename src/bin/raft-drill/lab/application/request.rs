@@ -52,7 +52,7 @@ pub async fn body(response: Response<Incoming>) -> Result<Vec<u8>, String> {
 fn request(method: Method, url: &Uri, body: String) -> http::Result<Request<Full<Bytes>>> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = url.query().map_or_default(|query| format!("?{query}"));
     let mut request = Request::builder().method(method).uri(format!("{}{query}", url.path()));
     if !login.is_empty() {
         let login = if login.contains(':') { login.to_owned() } else { format!("{login}:") };

@@ -235,7 +235,7 @@ fn shortfall(record: &Record) -> Option<String> {
     }
     let (played, planned) =
         (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
-    let cause = record.final_exit().map(|why| format!(", because {why}")).unwrap_or_default();
+    let cause = record.final_exit().map_or_default(|why| format!(", because {why}"));
     (played < planned).then(|| format!("only {played} of {planned} faults were played{cause}"))
 }
 

@@ -432,7 +432,7 @@ fn client(record: &mut Record, agent: &str, process: usize, now: Ms) -> Arc<str>
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
     record.enrol(process, now);
     let caller = &record.processes[process];
-    let instance = caller.instance.map(|id| format!("{id}, ")).unwrap_or_default();
+    let instance = caller.instance.map_or_default(|id| format!("{id}, "));
     let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), caller.name);
     if let Some((known, _)) = record.clients.get_key_value(&*name) {
         return known.clone();
