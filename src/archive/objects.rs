@@ -1,6 +1,5 @@
 //! Reads, writes and lists the objects of an archive: the format on top of a bucket.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -49,7 +48,7 @@ impl Archive<ObjectStorage> {
         &self,
         progress: impl Fn() -> u64,
         report: impl Fn(&str),
-    ) -> Infallible {
+    ) -> ! {
         let mut silence = Duration::ZERO;
         loop {
             let before = (progress(), self.bucket.received_bytes());

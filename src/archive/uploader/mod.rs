@@ -18,7 +18,6 @@ mod spool;
 mod upkeep;
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::fs::File;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -172,7 +171,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     /// Runs the uploader forever. The future can be dropped safely at any point.
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         tokio::select! {
             biased;
             never = self.follow_leadership() => never,
@@ -181,7 +180,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    async fn follow_leadership(&self) -> Infallible {
+    async fn follow_leadership(&self) -> ! {
         let mut term = None;
         loop {
             term = tokio::select! {
@@ -192,7 +191,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    async fn play_role(&self, leader_term: Option<u64>) -> Infallible {
+    async fn play_role(&self, leader_term: Option<u64>) -> ! {
         self.health.borrow_mut().change_role();
         let Some(term) = leader_term else {
             // A former leader uploads its remaining entries, because no new leader might be
@@ -223,7 +222,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    async fn confirm_regularly(&self) -> Infallible {
+    async fn confirm_regularly(&self) -> ! {
         loop {
             // Ignore a failure: without a quorum, the previous lower bound for commit times stays
             // valid.

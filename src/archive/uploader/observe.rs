@@ -1,7 +1,6 @@
 //! Tracks the archive's health, for the log, the metrics and the console.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -157,7 +156,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     /// A follower's loop: lists the archive periodically to track what is restorable.
-    pub(super) async fn observe(&self) -> Infallible {
+    pub(super) async fn observe(&self) -> ! {
         let Settings { interval, .. } = self.settings;
         let whole_interval = self.settings.whole_listing_interval().max(self.settings.round());
         let mut whole_due = Instant::now();
@@ -233,7 +232,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         self.note(Job::Keys, if has_key { Ok(()) } else { Err(Error::OtherKey(key_id)) });
     }
 
-    pub(super) async fn report_regularly(&self) -> Infallible {
+    pub(super) async fn report_regularly(&self) -> ! {
         loop {
             self.metrics.publish(self.report());
             sleep(CONFIRM_INTERVAL).await;

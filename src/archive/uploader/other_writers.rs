@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -47,7 +46,7 @@ struct OtherWriters {
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    pub(super) async fn watch_other_writers(&self, own_history: History) -> Infallible {
+    pub(super) async fn watch_other_writers(&self, own_history: History) -> ! {
         let mut other_writers = OtherWriters::default();
         let silence = 5 * HEARTBEAT.max(self.settings.interval);
         loop {

@@ -2,8 +2,6 @@
 //! retention. Each round starts from a listing, so it also repairs the effects of a crash or a
 //! deletion. `archive::catalog` decides which objects have expired.
 
-use std::convert::Infallible;
-
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
@@ -43,7 +41,7 @@ struct Schedule {
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    pub(super) async fn run_upkeep(&self, history: History) -> Infallible {
+    pub(super) async fn run_upkeep(&self, history: History) -> ! {
         let round = self.settings.round();
         let first = Instant::now() + self.settings.interval * INTERVALS_BEFORE_VERIFYING;
         let verified = self.health.borrow().verified;

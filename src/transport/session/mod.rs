@@ -7,7 +7,6 @@
 
 mod redial;
 
-use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -318,7 +317,7 @@ impl<I: Inbox> Outbound<I> {
 
     /// Measures the round-trip time regularly. In between, it pings a peer that sends no messages,
     /// so that a dead peer is detected early (see `contact`).
-    async fn measure(&self) -> Infallible {
+    async fn measure(&self) -> ! {
         let half = self.peers.config.ping_interval / 2;
         loop {
             self.ping();
@@ -340,7 +339,7 @@ impl<I: Inbox> Outbound<I> {
         client: &RaftClient<PeerChannel>,
         calls: &mut mpsc::Receiver<Call>,
         waiting: &mut Waiting,
-    ) -> Infallible {
+    ) -> ! {
         let timeout = self.peers.config.vote_timeout;
         let mut in_flight: Vec<CallInFlight> = Vec::new();
         let fresh = waiting.take().filter(|(since, _)| since.elapsed() < timeout);
@@ -444,7 +443,7 @@ fn root_cause(status: &Status) -> String {
 
 /// While the peer is not connected, keeps only the latest vote request or `TimeoutNow` in
 /// `waiting`. Older ones are dropped, because they belong to earlier elections.
-async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) -> Infallible {
+async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) -> ! {
     loop {
         match calls.recv().await {
             Some(call) => *waiting = Some((Instant::now(), call)),

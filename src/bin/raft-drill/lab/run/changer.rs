@@ -14,7 +14,6 @@ use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ struct Store {
     calls_seen: usize,
 }
 
-pub async fn run(testbed: &Testbed) -> Infallible {
+pub async fn run(testbed: &Testbed) -> ! {
     let (mut store, mut last, mut count) = (Store::default(), None::<Keys>, 0_u64);
     while testbed.stage.record().faults.is_empty() {
         tokio::time::sleep(INTERVAL).await;
