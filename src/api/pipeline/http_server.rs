@@ -96,6 +96,9 @@ fn builder(requests_max: u32) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     // Without a timer, the headers of HTTP/1 would have no time limit.
     builder.http1().timer(TokioTimer::new());
+    // Without vectored writes, hyper would copy each payload of HTTP/1, and keep the buffer for the
+    // life of the connection.
+    builder.http1().writev(true);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -50,7 +50,7 @@ pub(crate) fn start(
 async fn serve(mut incoming: Incoming<()>, pages: Router) {
     let mut builder = Builder::new(TokioExecutor::new());
     // hyper enforces its timeout for reading headers only if it has a timer.
-    builder.http1().timer(TokioTimer::new());
+    builder.http1().timer(TokioTimer::new()).writev(true);
     builder.http2().max_concurrent_streams(STREAMS_MAX);
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
         let pages = pages.clone();

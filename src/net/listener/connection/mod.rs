@@ -2,6 +2,7 @@
 //!
 //! This wrapper adds what hyper lacks:
 //! - Timeouts for the first bytes, and for a client that does not read or reply.
+//! - Detection of HTTP/2 by a preface that arrives in pieces.
 //! - A way to close the connection from outside.
 //! - Filtering of incoming frames (`frame_filter`), and sending a `GOAWAY` (`goaway`).
 
@@ -121,6 +122,11 @@ impl ProtocolDetection {
         Self { seen_bytes: 0, limit: Box::pin(tokio::time::sleep(timeout)) }
     }
 
+    /// The bytes so far, which are the beginning of the preface.
+    fn seen(&self) -> &'static [u8] {
+        &PREFACE[..self.seen_bytes]
+    }
+
     /// Consumes the next `bytes`. Returns the protocol once it is known.
     fn protocol(&mut self, bytes: &[u8]) -> Option<Protocol> {
         let rest = &PREFACE[self.seen_bytes..];
@@ -200,7 +206,6 @@ impl<I> Connection<I> {
         self.slot.set_protocol_known();
         match protocol {
             Protocol::Http1 => {
-                self.writes_vectored = true;
                 self.filter = None;
                 self.handshake_pause = None;
             }
@@ -239,7 +244,19 @@ impl<I> Connection<I> {
             if let Some(ping) = &mut self.ping {
                 ping.on_read();
             }
+            let withheld = self.opening.as_ref().map_or(&[][..], ProtocolDetection::seen);
             self.detect_protocol(read);
+            // Withhold the first bytes until they show the protocol, because hyper rejects a part
+            // of the preface as invalid HTTP/1.
+            if !read.is_empty() && (self.opening.is_some() || !withheld.is_empty()) {
+                if self.opening.is_none() {
+                    let next =
+                        if self.filter.is_some() { &mut self.held } else { &mut self.filtered };
+                    *next = [withheld, read].concat().into();
+                }
+                buffer.set_filled(before);
+                continue;
+            }
             if self.filter.as_mut().is_none_or(|filter| filter.skip(read.len())) || read.is_empty()
             {
                 return Poll::Ready(Ok(()));
@@ -508,12 +525,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         self.written(polled, cx)
     }
 
-    /// For HTTP/2, hides the support for vectored writes until the first write. h2 checks for it
-    /// only once, before that write. Without it, h2 buffers payloads of up to 1 KiB instead of 256
-    /// bytes, and each buffered payload saves two writes.
-    ///
-    /// HTTP/1 uses vectored writes from the start. Otherwise hyper would copy all payloads, and
-    /// keep the buffer for the life of the connection.
+    /// Hides the support for vectored writes until the first write. h2 checks for it only once,
+    /// before that write. Without it, h2 buffers payloads of up to 1 KiB instead of 256 bytes, and
+    /// each buffered payload saves two writes.
     fn is_write_vectored(&self) -> bool {
         self.writes_vectored && self.stream.is_write_vectored()
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -211,11 +212,19 @@ async fn http2_connection_advertises_vectored_writes_only_after_its_first_write(
 }
 
 #[tokio::test]
-async fn http1_connection_advertises_vectored_writes_before_its_first_write() {
-    let (mut connection, mut client) = connected().await;
-    client.write_all(b"GET").await.expect("written");
-    connection.read_exact(&mut [0; 3]).await.expect("read");
-    assert!(connection.is_write_vectored(), "hyper must see true before the first write");
+async fn first_bytes_are_passed_on_together_once_they_show_the_protocol() {
+    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    let http2 = [PREFACE, &SETTINGS].concat();
+    for (opening, first_bytes) in [(&http2[..], 12), (&http2, 23), (b"POST / HTTP/1.1\r\n", 1)] {
+        let (mut connection, mut client) = connected().await;
+        let mut buffer = [0; 64];
+        client.write_all(&opening[..first_bytes]).await.expect("written");
+        connection.stream.socket().expect("TCP").readable().await.expect("the bytes arrive");
+        assert!(connection.read(&mut buffer).now_or_never().is_none(), "a part was passed on");
+        client.write_all(&opening[first_bytes..]).await.expect("written");
+        let read_bytes = connection.read(&mut buffer).await.expect("read");
+        assert_eq!(&buffer[..read_bytes], opening);
+    }
 }
 
 #[tokio::test]
