@@ -115,7 +115,7 @@ pgo:
     cargo build --release --bin raft-drill
     deploy/pgo target/release/raft-drill
 
-# Compare the public Rust items with those of earlier versions (builds cargo-semver-checks)
+# Compare the documented Rust API with that of the previous release (builds cargo-semver-checks)
 public-api:
     .ci/run public-api
 

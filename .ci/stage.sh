@@ -109,14 +109,8 @@ need_lab() {
 
 # ---- earlier releases
 
-# commit_of NAME: the commit of a row in .ci/releases.
-commit_of() {
-    awk -v name="$1" '$1 == name { print $2; found = 1 } END { exit !found }' .ci/releases
-}
-
-mapfile -t RELEASE_NAMES < <(awk '/^[^#]/ { print $1 }' .ci/releases)
 # shellcheck disable=SC2034 # The stages use it.
-PREVIOUS_RELEASE=$(commit_of "${RELEASE_NAMES[-1]}")
+PREVIOUS_RELEASE=$(awk 'END { print $2 }' .ci/releases)
 
 need_commit() {
     git cat-file -e "$1^{commit}" 2>/dev/null || [[ -z ${CI:-} ]] || git fetch --quiet --unshallow
