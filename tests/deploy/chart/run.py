@@ -364,7 +364,9 @@ def late_password_turns_authentication_on(space: Namespace) -> None:
     assert "Authentication is off" in space.helm("install", "--set=replicas=1")
     space.begin(1)
     assert "Authentication is off" not in space.helm("upgrade", "--set=auth.rootPassword=late")
+    space.login = "--user=root:late"
     space.has(1)
+    assert "Authentication Status: true" in space.etcdctl("auth status")
     space.helm_test()
 
 
