@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `raft-instance` | both | the sender's [`DirectoryId`] |
 //! | `raft-receiver-instance` | calls | the receiver's directory id, if the sender knows it |
-//! | `raft-met-instances` | calls | other members' directory ids, if the sender lacks the receiver's |
+//! | `raft-met-instances` | calls | the directory ids of other members that the sender has met |
 //! | `raft-address-token` | calls | see `net::address_token` |
 //! | `raft-address-token-hash` | responses | see `net::address_token` |
 //! | `raft-unreached` | calls | no peer has dialled the sender yet |
@@ -16,8 +16,8 @@
 //! rejected. It has lost its votes and acknowledgements, so it could contradict them.
 //!
 //! A member answers only callers that prove to be members, and these include a leader that joined
-//! while the member was down. Such a leader shows a directory id that only members know: the
-//! receiver's, or that of a member which both have met.
+//! while the member was down, and a peer that the member cannot dial. Such a caller shows a
+//! directory id that only members know: the receiver's, or that of a member which both have met.
 
 use std::collections::BTreeMap;
 
@@ -99,6 +99,11 @@ pub fn is_unreached(metadata: &MetadataMap) -> bool {
 /// Whether the sender of a call knows this member's data directory.
 pub fn knows_our_directory(metadata: &MetadataMap, config: &Config) -> bool {
     read_directory_id(metadata, RECEIVER_DIRECTORY_ID) == Some(DirectoryId(config.directory_id))
+}
+
+/// Whether the sender of a call has recorded another data directory for this member.
+pub(super) fn expects_another_directory(metadata: &MetadataMap, config: &Config) -> bool {
+    metadata.contains_key(RECEIVER_DIRECTORY_ID) && !knows_our_directory(metadata, config)
 }
 
 /// Builds a response with this member's metadata. Send it only to a proven member, because the

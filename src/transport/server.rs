@@ -31,7 +31,7 @@ use super::peer::Peer;
 use super::peers::Peers;
 use super::queue::Frames;
 use super::route::Dialled;
-use super::{Delivery, Inbox, Snapshots, encode, metadata, snapshot};
+use super::{Config, Delivery, Inbox, Snapshots, encode, metadata, snapshot};
 
 /// A stream without a first frame is closed after this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,26 +93,30 @@ impl<I: Inbox, S> Service<I, S> {
         metadata: &MetadataMap,
         peer: &Peer,
     ) -> ClaimCheck {
-        let claim = claim(connection, metadata, peer);
+        let claim = claim(connection, metadata, peer, &self.peers.config);
         if claim.is_proven {
             return self.inbox.verify_claim(&claim);
         }
         let mut check = ClaimCheck::Unproven;
         self.peers.guesses.check(Instant::now(), || {
             check = self.inbox.verify_claim(&claim);
-            if check == ClaimCheck::Unknown && self.is_insider(metadata, peer) {
-                check = ClaimCheck::Current;
+            let lacks_proof = matches!(check, ClaimCheck::Unknown | ClaimCheck::Unproven);
+            if lacks_proof && self.is_insider(metadata, peer) {
+                check = match check {
+                    ClaimCheck::Unknown => ClaimCheck::Current,
+                    _ => self.inbox.verify_claim(&Claim { is_proven: true, ..claim }),
+                };
             }
             check == ClaimCheck::Current
         });
         check
     }
 
-    /// Whether a caller that is not in the member list knows the directory id of a member, which
-    /// only members do.
+    /// Whether a caller that this member has not met knows the directory id of a member, which only
+    /// members do.
     ///
-    /// Example: member 4 joins and becomes the leader while member 3 is down. Member 3 has no
-    /// address to dial for member 4, but both have met member 1.
+    /// Example: member 2 is rebuilt, and a firewall keeps it from dialling member 3. Or member 4
+    /// joins while member 3 is down, so member 3 has no address for it. All have met member 1.
     fn is_insider(&self, metadata: &MetadataMap, peer: &Peer) -> bool {
         let is_current = |(id, directory)| {
             let claim = Claim { id, directory: Some(directory), is_member: true, is_proven: false };
@@ -342,11 +346,12 @@ pub(super) fn connection_of(extensions: &Extensions) -> PeerConnection {
 }
 
 /// The identity that a caller claims, after its certificate was checked.
-fn claim(connection: &PeerConnection, metadata: &MetadataMap, peer: &Peer) -> Claim {
+fn claim(connection: &PeerConnection, metadata: &MetadataMap, peer: &Peer, own: &Config) -> Claim {
     // Credentials get copied with a member's settings. So they give no member's place to a process
-    // that no peer has found at the member's address.
+    // that no peer has found at the member's address, or that remembers another directory here.
     let is_member = peer.addr().is_some();
-    let may_be_copy = is_member && metadata::is_unreached(metadata);
+    let is_of_other_history = metadata::expects_another_directory(metadata, own);
+    let may_be_copy = is_member && (metadata::is_unreached(metadata) || is_of_other_history);
     let has_credentials = connection.is_authenticated() && !may_be_copy;
     Claim {
         id: peer.id,

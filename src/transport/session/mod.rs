@@ -215,16 +215,14 @@ impl<I: Inbox> Outbound<I> {
         })
     }
 
-    /// Builds the request that opens a stream. `known` is the peer's recorded directory id. Without
-    /// one, the peer may not know this member either, so the request shows the directory ids of
-    /// other members.
+    /// Builds the request that opens a stream. `known` is the peer's recorded directory id. The
+    /// peer may be new or rebuilt, and not know this member, so the request also shows the
+    /// directory ids of other members.
     fn opening<T>(&self, stream: T, known: Option<DirectoryId>) -> Request<T> {
         let mut request = self.peers.signed_to(stream, known);
-        if known.is_none() {
-            let met = |id| Some((id, self.inbox.known_directory(id)?));
-            let met = self.peers.ids().into_iter().filter_map(met);
-            metadata::add_met_directories(request.metadata_mut(), met);
-        }
+        let others = self.peers.ids().into_iter().filter(|id| *id != self.peer.id);
+        let met = others.filter_map(|id| Some((id, self.inbox.known_directory(id)?)));
+        metadata::add_met_directories(request.metadata_mut(), met);
         request
     }
 

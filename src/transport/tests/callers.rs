@@ -127,6 +127,38 @@ fn credentials_give_a_members_place_only_to_a_process_that_a_peer_has_dialled() 
     node1.send_until_received(&mut node2, &beat(7));
 }
 
+/// Member 1 was rebuilt, has met only member 2, and cannot dial member 3.
+#[test]
+fn peer_that_only_dials_is_accepted_if_it_knows_the_directory_of_a_member() {
+    let [own, met] = [1, 2].map(|id| Some(DirectoryId(config(id).directory_id)));
+    let other = Some(DirectoryId(98));
+    for settings in [config, trusting] {
+        for (receiver, of_member, is_unreached, is_accepted, case) in [
+            (own, None, true, true, "its log has the new directory"),
+            (other, met, true, true, "it was down during the rebuild"),
+            (None, None, true, false, "a copy of its settings"),
+            (other, other, false, false, "a machine of an earlier trial"),
+        ] {
+            let ([node1, node2], mut peers) = two_listeners();
+            peers.push((node(3), "127.0.0.1:1".to_owned()));
+            let node1 = Member::start_with(settings(1), node1, &peers, Store::default());
+            let _node2 = Member::start_with(settings(2), node2, &peers, Store::default());
+            until("member 1 has met member 2", || node1.transport.connected(node(2)));
+            let mut request =
+                metadata::signed(tokio_stream::once(hello(CLUSTER, 3, 1)), &settings(3));
+            metadata::add_receiver_directory(request.metadata_mut(), receiver);
+            let shown = of_member.map(|directory| (node(2), directory));
+            metadata::add_met_directories(request.metadata_mut(), shown.into_iter());
+            if is_unreached {
+                metadata::add_unreached(request.metadata_mut());
+            }
+            let call =
+                async { Bare::to(&node1, settings(3)).await.client.append_entries(request).await };
+            assert_eq!(node1.runtime.block_on(call).is_ok(), is_accepted, "{case}");
+        }
+    }
+}
+
 #[test]
 fn peer_refuses_a_known_member_that_returns_with_a_new_data_directory() {
     let (mut node1, addr) = survivor();
