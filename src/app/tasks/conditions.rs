@@ -3,7 +3,7 @@
 //!
 //! This task also logs a hung disk, because the driver may be the thread that hangs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -17,13 +17,17 @@ use crate::os::timer::sleep_aligned;
 use crate::start::security::Security;
 use crate::telemetry::condition_log::{ConditionLog, Line};
 use crate::telemetry::metrics::{ArchiveReport, Metrics, Task, TaskMetrics};
-use crate::transport::PeerCalls;
+use crate::transport::{PeerCalls, PeerCounts};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the TLS files on disk may differ from those in use. A renewal replaces several files,
 /// which do not fit each other meanwhile.
 const TLS_RELOAD_LIMIT: Duration = Duration::from_secs(30);
+
+/// How long a peer may be connected only by its own dial before that is reported. A restarted
+/// peer's name needs some seconds to resolve.
+const UNDIALLED_LIMIT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn record(
     server: Server,
@@ -33,6 +37,7 @@ pub(crate) async fn record(
 ) {
     let handle = server.handle();
     let (mut logs, mut verified_ms) = (Logs::default(), None);
+    let mut undialled = Undialled::default();
     loop {
         let (status, now) = (handle.status(), Instant::now());
         // Record no times while the member catches up: old revisions would get the current time.
@@ -57,6 +62,8 @@ pub(crate) async fn record(
         logs.obstacles(&status, now);
         let overdue_tasks = logs.overdue_tasks(&metrics.tasks, now);
         let snapshot_bytes = calls.get().map_or(0, PeerCalls::snapshot_bytes);
+        let undialled_peers =
+            undialled.observe(&calls.get().map_or_default(PeerCalls::counts), now);
         {
             let mut conditions = handle.conditions();
             note_expiries(&mut conditions, &security);
@@ -65,6 +72,7 @@ pub(crate) async fn record(
             conditions.overdue_tasks = overdue_tasks;
             conditions.archive = archive;
             conditions.snapshot_bytes = snapshot_bytes;
+            conditions.undialled_peers = undialled_peers;
         }
         sleep_aligned(INTERVAL).await;
     }
@@ -84,6 +92,21 @@ fn note_expiries(conditions: &mut Conditions, security: &Security) {
 /// of that time before it verifies.
 fn verification_limit(archive: &ArchiveReport) -> Duration {
     Duration::from_millis(2 * archive.verify_interval_ms + archive.lag_limit_ms())
+}
+
+/// Since when each peer has been connected only by its own dial.
+#[derive(Default)]
+struct Undialled(BTreeMap<u64, Instant>);
+
+impl Undialled {
+    /// Returns the value for [`Conditions::undialled_peers`].
+    fn observe(&mut self, peers: &[PeerCounts], now: Instant) -> BTreeSet<u64> {
+        let ids = peers.iter().filter(|peer| peer.reached && !peer.connected);
+        let since = |id| (id, self.0.get(&id).copied().unwrap_or(now));
+        self.0 = ids.map(|peer| since(peer.id.get())).collect();
+        let lasting = self.0.iter().filter(|(_, since)| now - **since >= UNDIALLED_LIMIT);
+        lasting.map(|(id, _)| *id).collect()
+    }
 }
 
 /// What was logged about each condition.
@@ -130,5 +153,37 @@ impl Logs {
             Some((task.to_owned(), age_s?))
         };
         Task::ALL.into_iter().filter_map(judge).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::NodeId;
+
+    #[test]
+    fn peer_is_reported_once_only_its_own_dial_has_worked_for_five_seconds() {
+        let (mut undialled, began) = (Undialled::default(), Instant::now());
+        for (second, connected, reached, is_reported, case) in [
+            (0, false, false, false, "the peer is down"),
+            (10, false, true, false, "the peer has just dialled"),
+            (14, false, true, false, "its name may not resolve yet"),
+            (15, false, true, true, "the own dial keeps failing"),
+            (16, true, true, false, "the own dial has worked"),
+            (17, false, true, false, "the wait begins anew"),
+        ] {
+            let peer = PeerCounts {
+                id: NodeId::new(3).expect("positive"),
+                connected,
+                reached,
+                last_contact: None,
+                sent_bytes: 0,
+                received_bytes: 0,
+                send_failures: 0,
+                losses: 0,
+            };
+            let reported = undialled.observe(&[peer], began + Duration::from_secs(second));
+            assert_eq!(reported.contains(&3), is_reported, "{case}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! A member's state outside of Raft, from which advice for operators is derived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,10 @@ pub struct Conditions {
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
     /// The peer addresses at which the member has found a second serving cluster.
     pub(crate) rivals: Vec<String>,
+    /// The addresses of processes that claim a history which would replace the member's.
+    pub(crate) claimants: Vec<String>,
+    /// The peers that have been connected to the member for some seconds, but only by dialling it.
+    pub(crate) undialled_peers: BTreeSet<u64>,
     /// The member lacks entries that it acknowledged, and refuses clients until it is rebuilt.
     pub(crate) is_rolled_back: bool,
     /// The member runs with `RAFT_RESTORE` in a cluster that did not begin with that backup.

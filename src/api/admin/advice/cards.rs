@@ -35,12 +35,14 @@ pub(super) const ALL: &[Card] = &[
     DIVERGED,
     FENCED,
     SECOND_CLUSTER,
+    OTHER_HISTORY,
     LEFT_BEHIND,
     ROLLED_BACK,
     RESTORE_IGNORED,
     RESTORE_UNVERIFIED,
     FORMS_ALONE,
     APPLICANT_REFUSED,
+    UNDIALLED,
     HALTED,
     DISK_FULL,
     DISK_HUNG,
@@ -215,12 +217,23 @@ pub(super) const SECOND_CLUSTER: Card = Card {
     title: "A second cluster serves beside this one",
     effect: "A client that reaches both clusters sees two different stores, and each store lacks \
              the other's writes.",
-    remedy: "If a restore or RAFT_FORCE_NEW_CLUSTER split the cluster, choose the cluster to keep. \
-             Stop the members of the other cluster, move the contents of their data directories \
-             away, and let them join. If the clusters are unrelated, correct the peer address, or \
-             remove the member that had that address.",
+    remedy: "If a restore, RAFT_FORCE_NEW_CLUSTER or an emptied member split the cluster, choose \
+             the cluster to keep. Stop the members of the other cluster, move the contents of \
+             their data directories away, and let them join. If the clusters are unrelated, \
+             correct the peer address, or remove the member that had that address.",
     command: None,
     manual: "docs/recovery.md#two-clusters",
+};
+
+pub(super) const OTHER_HISTORY: Card = Card {
+    kind: "other-history",
+    severity: Severity::Warning,
+    title: "A process outside this cluster claims to have its real data",
+    effect: "No change in service. If the claim is true, this cluster lacks that process's writes.",
+    remedy: "If that is a machine of an earlier installation, or a copy, stop it. If this cluster \
+             has formed anew on emptied disks, stop this cluster, and choose one of the histories.",
+    command: None,
+    manual: "docs/recovery.md#who-stops",
 };
 
 pub(super) const LEFT_BEHIND: Card = Card {
@@ -290,6 +303,18 @@ pub(super) const APPLICANT_REFUSED: Card = Card {
     remedy: "If that process has a copy of the member's settings, as in a restore drill, stop it. \
              If it is the real member, let the other members reach its peer address: check its \
              RAFT_PEER_LISTEN, DNS and firewalls.",
+    command: None,
+    manual: "docs/recovery.md#a-lost-or-damaged-disk",
+};
+
+pub(super) const UNDIALLED: Card = Card {
+    kind: "cannot-dial",
+    severity: Severity::Warning,
+    title: "A member's peer address cannot be dialled",
+    effect: "That member takes part over the connections that it opens itself. It cannot be rebuilt \
+             after a lost disk, and its figures here may be out of date.",
+    remedy: "Let the other members reach that address: check the member's RAFT_PEER_LISTEN, DNS and \
+             firewalls. If the member has moved, give its new address to `etcdctl member update`.",
     command: None,
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };

@@ -52,9 +52,17 @@ impl Observations<'_> {
         view.silent.is_some() && !self.reached.contains(&view.member.id)
     }
 
-    /// The reports of the reachable members. An unreachable member's last report is stale.
+    /// Whether the local member cannot dial the member of `view`, and so gets no report from it.
+    fn is_undialled(&self, view: &MemberView) -> bool {
+        let local = self.view.members.iter().find(|local| local.member.id == self.view.by);
+        let report = local.and_then(|local| local.report.as_deref());
+        report.is_some_and(|local| local.conditions.undialled_peers.contains(&view.member.id.get()))
+    }
+
+    /// The reports of the reachable members. Any other member's last report is stale.
     pub(super) fn reports(&self) -> impl Iterator<Item = (&MemberView, &MemberReport)> {
-        let present = self.view.members.iter().filter(|view| !self.is_away(view));
+        let present = self.view.members.iter();
+        let present = present.filter(|view| !self.is_away(view) && !self.is_undialled(view));
         present.filter_map(|view| Some((view, view.report.as_deref()?)))
     }
 
@@ -89,6 +97,7 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
     }
     for (view, report) in facts.reports() {
         advisor.history(view.member.id.get(), report);
+        advisor.dials(view.member.id.get(), report);
         advisor.progress(view, report);
         advisor.disk(view, report);
         advisor.expiries(view.member.id.get(), report);
@@ -245,6 +254,13 @@ impl Advisor<'_> {
         for address in &conditions.rivals {
             self.find(&cards::SECOND_CLUSTER, id, &format!("found a second cluster at {address}"));
         }
+        for address in conditions.claimants.iter().filter(|at| !conditions.rivals.contains(at)) {
+            self.find(
+                &cards::OTHER_HISTORY,
+                id,
+                &format!("hears from such a process at {address}"),
+            );
+        }
         if conditions.is_rolled_back {
             self.find(&cards::ROLLED_BACK, id, "restarted without writes that it had acknowledged");
         }
@@ -261,6 +277,14 @@ impl Advisor<'_> {
         if conditions.is_restore_unverified {
             let predicate = "has RAFT_RESTORE set to an archive, or to a file that it cannot read";
             self.find(&cards::RESTORE_UNVERIFIED, id, predicate);
+        }
+    }
+
+    fn dials(&mut self, id: u64, MemberReport { conditions, .. }: &MemberReport) {
+        let members = self.facts.view.members.iter().map(|view| &view.member);
+        for peer in members.filter(|peer| conditions.undialled_peers.contains(&peer.id.get())) {
+            let name = self.facts.name(peer.id.get());
+            self.find(&cards::UNDIALLED, id, &format!("cannot dial {name} at {}", peer.peer_addr));
         }
     }
 

@@ -125,6 +125,8 @@ fn advice_reports_rolled_back_volumes_ignored_restores_and_second_clusters() {
         with_report(|report| report.conditions.rivals = vec!["x:1".into()]),
         "second-cluster"
     );
+    let claims = |report: &mut MemberReport| report.conditions.claimants = vec!["x:1".into()];
+    assert_eq!(with_report(claims), "other-history");
 }
 
 #[test]
@@ -144,6 +146,21 @@ fn advice_names_a_refused_applicant_once_although_several_members_refuse_it() {
     };
     assert_eq!(refuse_until(1000), []);
     assert_eq!(refuse_until(9000), [("applicant-refused".to_owned(), 1)]);
+}
+
+#[test]
+fn advice_names_an_address_that_cannot_be_dialled_instead_of_a_stale_lag() {
+    let findings = |undialled: &[u64]| {
+        let change = |members: &mut [MemberView]| {
+            let local = Arc::make_mut(members[0].report.as_mut().unwrap());
+            local.conditions.undialled_peers = undialled.iter().copied().collect();
+            (members[2].member.peer_addr, members[2].lags) = ("node3:5001".to_owned(), true);
+        };
+        let advice = advice(&[2, 3], change, |_| ());
+        Vec::from_iter(advice.into_iter().flat_map(|one| one.findings).map(|found| found.text))
+    };
+    assert_eq!(findings(&[3]), ["member 1 cannot dial member 3 at node3:5001."]);
+    assert_eq!(findings(&[]), ["member 3 has applied 0 of 9 entries."]);
 }
 
 #[test]
