@@ -332,6 +332,7 @@ instruments! {
         ForcedCopyGoesOn = "a forced copy keeps running although its original takes part",
         RemovedCopyObeyed = "a forced copy of a removed member stops the cluster",
         RefusalsObeyed = "a refused connection stops a member, whatever the survey shows",
+        DrillJoins = "a process with RAFT_RESTORE joins a cluster that began without the backup",
         EmptyReporterCounts = "an empty member fences another empty one",
         RecreatedRefused = "an empty member insists on the first directory of an empty peer",
         NewestLogIgnored = "members that start together elect a log that is not the newest",

@@ -1,10 +1,12 @@
 //! Relates a cluster to the backup with which it began, and tells whether `RAFT_RESTORE` names that
 //! backup.
 
+use crate::storage::Ancestry;
 use crate::testpoints::mutate;
 
 use super::Survey;
-use super::report::LogView;
+use super::report::{LogView, Report};
+use super::types::Settings;
 
 /// The multiplier for hash mixing. It is odd, so different inputs give different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -41,24 +43,36 @@ pub enum RestoreOutcome {
     Unknown,
 }
 
+impl NamedBackup {
+    /// Whether the cluster with this id, family and ancestry began with this backup.
+    fn outcome(self, cluster_id: u64, family: Option<u64>, ancestry: &Ancestry) -> RestoreOutcome {
+        let first_id = ancestry.forces.first().map_or(cluster_id, |force| force.left);
+        if family == Some(first_id) {
+            return RestoreOutcome::Ignored;
+        }
+        mutate!(SecondRestoreUnreported => return RestoreOutcome::Restored);
+        let is_restored = match (self.hash, ancestry.restore, family) {
+            (Some(hash), Some(point), _) => point.hash == hash,
+            (Some(hash), None, Some(family)) => [0, self.bump].into_iter().any(|bump| {
+                restored_cluster_id(family, backup_fingerprint(hash, bump)) == first_id
+            }),
+            (None, ..) | (_, None, None) => return RestoreOutcome::Unknown,
+        };
+        if is_restored { RestoreOutcome::Restored } else { RestoreOutcome::Ignored }
+    }
+
+    /// Whether the cluster that has sent `report` began with this backup.
+    pub(crate) fn outcome_in(self, report: &Report) -> RestoreOutcome {
+        self.outcome(report.cluster_id, report.family, &report.ancestry)
+    }
+}
+
 impl Survey {
     /// `None` without `RAFT_RESTORE`, and until the member has its cluster's data and lineage.
     pub fn restore_outcome(&self, log: &LogView) -> Option<RestoreOutcome> {
-        let NamedBackup { hash, bump } = self.settings.backup.filter(|_| log.has_history())?;
-        let (family, ancestry) = (self.settings.lineage.family, &self.settings.lineage.ancestry);
-        let first_id = ancestry.forces.first().map_or(self.settings.cluster_id, |force| force.left);
-        if family == Some(first_id) {
-            return Some(RestoreOutcome::Ignored);
-        }
-        mutate!(SecondRestoreUnreported => return Some(RestoreOutcome::Restored));
-        let is_restored = match (hash, ancestry.restore, family) {
-            (Some(hash), Some(point), _) => point.hash == hash,
-            (Some(hash), None, Some(family)) => [0, bump].into_iter().any(|bump| {
-                restored_cluster_id(family, backup_fingerprint(hash, bump)) == first_id
-            }),
-            (None, ..) | (_, None, None) => return Some(RestoreOutcome::Unknown),
-        };
-        Some(if is_restored { RestoreOutcome::Restored } else { RestoreOutcome::Ignored })
+        let Settings { backup, cluster_id, lineage, .. } = &self.settings;
+        let backup = backup.filter(|_| log.has_history())?;
+        Some(backup.outcome(*cluster_id, lineage.family, &lineage.ancestry))
     }
 }
 

@@ -54,6 +54,12 @@ pub enum Cause {
         refused: Option<(HostPort, Why)>,
     },
     Declined(HostPort, Declined),
+    /// `RAFT_RESTORE` is set, and the cluster to join did not begin with that backup. Without
+    /// `is_known`, the two could not be compared.
+    OtherOrigin {
+        at: HostPort,
+        is_known: bool,
+    },
     Pod {
         wait: Wait,
         failures: Vec<String>,
@@ -165,6 +171,10 @@ impl Cause {
             Self::Declined(addr, _) => return StartError::JoinRefused { addr, why },
             Self::RemovedFromEtcd => return StartError::RemovedFromEtcd,
             Self::Reverted { .. } => return super::import::refusal(format!("this member {why}")),
+            Self::OtherOrigin { .. } => {
+                let why = format!("this process {why}");
+                return StartError::File { variable: "RAFT_RESTORE", why };
+            }
             Self::ForeignVolume(_) => "RAFT_POD_VOLUME",
             Self::HalfReplayed | Self::RestoreIgnored => "RAFT_RESTORE",
             Self::UnknownToEmptyMembers if config.pod.is_some() => "RAFT_JOIN",

@@ -132,6 +132,11 @@ impl Cause {
                 Remedy::of(When::Always, [OnAllMembers(vec![ForbidBootstrap])])
                     .see("\"Scaling\" in deploy/README.md")
             }
+            Self::OtherOrigin { .. } => {
+                Remedy::of(When::ToServeBackup, [Correct(Correction::OwnCluster)])
+                    .or(When::ToChangeThatCluster, [Unset(Variable::Restore), StartAgain])
+                    .see("\"Rehearse a restore\" in docs/backup.md")
+            }
             Self::Unlisted => Remedy::of(When::Always, [AddMember]),
             Self::NotAccepted { refused: Some((by, Why::OtherAddress(id))), .. } => {
                 Remedy::of(When::HasMoved, [UpdateAddress(*id)])

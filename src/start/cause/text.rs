@@ -55,8 +55,8 @@ impl Cause {
                  member still answers the cluster"
             ),
             Self::Rival(at) => format!(
-                "a second cluster serves at {at}, and a restore or RAFT_FORCE_NEW_CLUSTER has \
-                 split it from this cluster. Each cluster lacks the other's writes"
+                "a second cluster serves at {at}, and a restore, RAFT_FORCE_NEW_CLUSTER or an \
+                 emptied member has split it from this cluster. Each cluster lacks the other's writes"
             ),
             Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. It \
                                                         cannot be rebuilt until more of the other \
@@ -95,6 +95,14 @@ impl Cause {
                 }
                 _ => declined.text.clone(),
             },
+            Self::OtherOrigin { at, is_known: true } => format!(
+                "does not join the cluster at {at}, because that cluster did not begin with the \
+                 backup in RAFT_RESTORE"
+            ),
+            Self::OtherOrigin { at, is_known: false } => format!(
+                "does not join the cluster at {at}, because nothing shows that this cluster began \
+                 with the backup: RAFT_RESTORE names an archive, or a file that cannot be read"
+            ),
             Self::Pod { wait, failures } => waiting_pod(config, wait) + &details(failures),
             Self::Stalled(Stall::InitialMembers(silent)) => format!(
                 "is empty, and waits for the initial members to answer that they are empty too{}. \

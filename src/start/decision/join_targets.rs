@@ -7,6 +7,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use crate::net::address::HostPort;
+use crate::node::survey::{NamedBackup, RestoreOutcome};
 use crate::raft::NodeId;
 use crate::start::cause::Cause;
 use crate::start::identity::Identity;
@@ -26,30 +27,61 @@ impl Rules<'_> {
     pub(super) fn look_up_id(&self) -> Rule<IdentifyAct, NodeId> {
         let config = self.config;
         let candidate = Candidate { id: None, address: config.peer_advertise.clone(), token: None };
-        let (mut has_answer, mut failures) = (false, Vec::new());
+        let (mut cluster_at, mut failures) = (None, Vec::new());
         for (address, answer) in self.ask(Question::Members(candidate), &config.join)? {
             match answer {
                 Answer::Members(cluster) => match cluster.listed {
                     Some(id) => return Continue(id),
-                    None => has_answer = true,
+                    None => cluster_at = cluster_at.or(Some(address)),
                 },
                 Answer::Silence(why) => failures.push(format!("{address}: {why}")),
                 _ => {}
             }
         }
-        match has_answer {
-            // A replica adds itself under the id derived from its name. With etcd's flags, only an
-            // added member joins.
-            true if config.role.joins_as_replica
-                && Deployment::of(config) == Deployment::Variables =>
-            {
-                Continue(config.node_id.into())
-            }
-            true => Break(Step::Wait(Cause::Unlisted)),
-            false => {
-                Break(Step::Wait(Cause::NotAccepted { is_lost: false, failures, refused: None }))
-            }
+        let Some(address) = cluster_at else {
+            let cause = Cause::NotAccepted { is_lost: false, failures, refused: None };
+            return Break(Step::Wait(cause));
+        };
+        // A replica adds itself under the id derived from its name. With etcd's flags, only an added
+        // member joins.
+        if config.role.joins_as_replica && Deployment::of(config) == Deployment::Variables {
+            return Continue(config.node_id.into());
         }
+        let is_listed = false;
+        match self.check_backup(&Identity::configured(config), address, is_listed)? {
+            Some(cause @ Cause::OtherOrigin { .. }) => Break(Step::Refuse(cause)),
+            Some(cause) => Break(Step::Wait(cause)),
+            None => Break(Step::Wait(Cause::Unlisted)),
+        }
+    }
+
+    /// Why a process with `RAFT_RESTORE` must not ask the cluster at `address` for a place. `None`
+    /// if that cluster began with the backup, or if the process is only rebuilt at its address.
+    ///
+    /// Example: a restore drill has a copy of member 4's settings, with `RAFT_JOIN`. If it joined,
+    /// its clients would change the data of production.
+    fn check_backup<A>(
+        &self,
+        identity: &Identity,
+        address: &HostPort,
+        is_listed: bool,
+    ) -> Rule<A, Option<Cause>> {
+        mutate!(DrillJoins => return Continue(None));
+        // A pod asks only the pods of its own set, which all share its settings.
+        if self.config.restore.is_none() || self.config.pod.is_some() {
+            return Continue(None);
+        }
+        let Some(report) = self.inquire(identity, address)?.report() else {
+            let failures = vec![format!("{address}: no answer on how its cluster began")];
+            return Continue(Some(Cause::NotAccepted { is_lost: false, failures, refused: None }));
+        };
+        let backup =
+            NamedBackup { hash: self.facts.backup_hash, bump: self.config.restore_bump_revision };
+        let outcome = backup.outcome_in(report);
+        let is_rebuild = is_listed && report.has_met(identity.node_id());
+        let may_join = is_rebuild || outcome == RestoreOutcome::Restored;
+        let is_known = outcome != RestoreOutcome::Unknown;
+        Continue((!may_join).then(|| Cause::OtherOrigin { at: address.clone(), is_known }))
     }
 
     /// Sends the join request to each join target in turn. Once all have been tried, returns why
@@ -82,7 +114,7 @@ impl Rules<'_> {
         let is_too_old =
             |address| declined.get(address).is_some_and(|refusal| refusal.why == Why::TooOld);
         let are_too_old = addresses.iter().all(is_too_old);
-        let mut failures = Vec::new();
+        let (mut failures, mut obstacle) = (Vec::new(), None);
         for (address, answer) in answers {
             let why = match (answer, declined.get(address)) {
                 // Never join a cluster that has another token.
@@ -95,6 +127,12 @@ impl Rules<'_> {
                 }
                 // This join target has not been tried in this round: send the request.
                 (Answer::Members(_), None) => {
+                    if let Some(cause) =
+                        self.check_backup(identity, address, lists_candidate(answer))?
+                    {
+                        obstacle = Some(cause);
+                        continue;
+                    }
                     let is_new_voter = *applicant == Applicant::Voter && !is_listed_anywhere;
                     let replaces = match self.config.replaces.filter(|_| is_new_voter) {
                         Some(old) => self.member_to_replace(identity, address, old.into())?,
@@ -114,6 +152,16 @@ impl Rules<'_> {
             failures.push(format!("{address}: {why}"));
         }
         let is_lost = matches!(applicant, Applicant::Lost { .. });
+        // A member that was in a cluster keeps waiting, because its own cluster may be down.
+        match obstacle.filter(|_| declined.is_empty()) {
+            Some(cause @ Cause::OtherOrigin { .. })
+                if failures.is_empty() && self.held.own.owner.is_none() =>
+            {
+                return Break(Step::Refuse(cause));
+            }
+            Some(cause) => return Continue(cause),
+            None => {}
+        }
         let mut refusals = declined.iter().map(|(by, declined)| (by.clone(), declined.why));
         let refused =
             refusals.find(|(_, why)| !matches!(why, Why::NotNow | Why::TooOld | Why::Other));

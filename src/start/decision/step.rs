@@ -22,6 +22,8 @@ use crate::storage::Fence;
 #[derive(Clone, Debug, Default)]
 pub(in crate::start) struct StartFacts {
     pub held: Description,
+    /// The hash of the file in `RAFT_RESTORE`, if that file could be read when the start began.
+    pub backup_hash: Option<u64>,
     pub round: Round,
     /// The time since 1970.
     pub unix_time: Duration,

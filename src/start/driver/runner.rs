@@ -59,7 +59,8 @@ pub(super) struct Runner<'a, P> {
 
 impl<'a, P: Platform> Runner<'a, P> {
     pub(super) fn new(config: &'a NodeConfig, platform: P, held: Description) -> Self {
-        let facts = StartFacts { held, ..StartFacts::default() };
+        let backup_hash = config.restore.as_ref().and_then(|_| platform.backup_hash());
+        let facts = StartFacts { held, backup_hash, ..StartFacts::default() };
         Self {
             config,
             platform,
@@ -147,8 +148,8 @@ impl<'a, P: Platform> Runner<'a, P> {
     /// Ends a startup phase: closes the peer port, and forgets everything that the phase has
     /// learned, except what is on disk.
     pub(super) fn end_phase(&mut self) -> Result<(), StartError> {
-        self.facts =
-            StartFacts { held: std::mem::take(&mut self.facts.held), ..StartFacts::default() };
+        let StartFacts { held, backup_hash, .. } = std::mem::take(&mut self.facts);
+        self.facts = StartFacts { held, backup_hash, ..StartFacts::default() };
         self.applicant = None;
         self.warned = BTreeSet::new();
         self.waiting_since = None;

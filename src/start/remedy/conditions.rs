@@ -39,6 +39,8 @@ pub enum When {
     ToForceAnyway,
     ToFinishRestore,
     ToAbandonRestore,
+    ToServeBackup,
+    ToChangeThatCluster,
     ToUndoRestore,
     ToRebuildHere,
     ToReplace,
@@ -107,6 +109,10 @@ impl When {
             Self::ToForceAnyway => "To continue without those voters anyway",
             Self::ToFinishRestore => "To finish the restore, and lose any writes after the backup",
             Self::ToAbandonRestore => "To abandon the restore",
+            Self::ToServeBackup => "To serve the backup, as in a drill",
+            Self::ToChangeThatCluster => {
+                "Only if this machine is no drill, and its clients may change that cluster's data"
+            }
             Self::ToUndoRestore => "To undo the restore, and lose the writes made after it",
             Self::ToRebuildHere => "To have that member rebuilt on this machine",
             Self::ToReplace => "To replace that member",

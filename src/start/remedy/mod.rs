@@ -289,6 +289,12 @@ impl Action {
             (Deployment::EtcdFlags, Self::Correct(Correction::InitialMembers)) => {
                 "correct --initial-cluster".into()
             }
+            (Deployment::EtcdFlags, Self::Correct(Correction::OwnCluster)) => {
+                "start this process with an empty --data-dir, its own --initial-cluster-token, \
+                 --initial-cluster-state=new, and only the machines of the restore in \
+                 --initial-cluster"
+                    .into()
+            }
             (Deployment::EtcdFlags, Self::Unset(Variable::Force)) => {
                 "drop --force-new-cluster and RAFT_FORCE_NEW_CLUSTER".into()
             }

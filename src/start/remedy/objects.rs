@@ -13,6 +13,7 @@ pub enum Correction {
     PeerAddress,
     OwnAddress,
     CopiedSettings,
+    OwnCluster,
     Reachability,
     RootPassword,
     RestoreSettings,
@@ -45,6 +46,11 @@ impl Correction {
             Self::CopiedSettings => {
                 "stop this process, move the contents of its data directory away, and give it its \
                  own token and addresses (\"Rehearse a restore\" in docs/backup.md)"
+            }
+            Self::OwnCluster => {
+                "start this process with an empty data directory, its own RAFT_CLUSTER_TOKEN, \
+                 RAFT_BOOTSTRAP=all, and only the machines of the restore in RAFT_PEERS (without \
+                 RAFT_JOIN, RAFT_REPLACES, RAFT_ROLE or RAFT_ARCHIVE_URL)"
             }
             Self::Reachability => {
                 "let the members reach this process at that address: check RAFT_PEER_LISTEN, DNS \

@@ -54,8 +54,7 @@ fn forcing_a_new_cluster_is_refused_when_the_old_one_has_a_quorum_or_was_forced(
     let already_forced = open_act(OpenAct::RefuseForce(Cause::AlreadyForced("b:1".into())));
     for (own, caller, expected) in [
         (Ancestry::default(), successor.clone(), already_forced.clone()),
-        // The caller is in a forced cluster, but runs release 0.4.0, which does not report the
-        // cluster's predecessors.
+        // The caller is in a forced cluster, but its directory has no record of the force.
         (Ancestry::default(), member(), already_forced),
         (Ancestry::default(), Report { founded_ms: 200, ..successor }, forces()),
         (Ancestry::default(), Report { cluster_id: family(), ..member() }, forces()),
@@ -234,6 +233,31 @@ fn joining_node_replaces_a_member_only_if_that_member_is_unreachable() {
         let reports = [("a:1", answer(join_target.clone())), ("b:1", replaced)].into();
         let case = Case { reports, ..case(Directory::default()) };
         check(&config(&format!("{JOINER} REPLACES=2")), case, &[cluster(None, &[])], &expected);
+    }
+}
+
+#[test]
+fn process_with_a_backup_asks_for_a_place_only_in_a_cluster_that_began_with_that_backup() {
+    let refused = |is_known| refuses(Cause::OtherOrigin { at: address("a:1"), is_known });
+    let began_empty = || answer(Report { cluster_id: family(), ..member() });
+    let has_run = Report { cluster_id: family(), started: [id(4)].into(), ..member() };
+    let asks = || joins(Applicant::Voter, "a:1");
+    let unanswered = waits(not_joined(&["a:1: no answer on how its cluster began"]));
+    for (hash, listed, origin, expected) in [
+        (Some(1), None, restoring(1, 50, member()), asks()),
+        (Some(2), None, restoring(1, 50, member()), refused(true)),
+        (None, None, restoring(1, 50, member()), refused(false)),
+        (None, None, began_empty(), refused(true)),
+        (Some(1), None, silence(), unanswered),
+        // `etcdctl member add` is not enough, but a member that has lost its disk is rebuilt.
+        (Some(1), Some(4), began_empty(), refused(true)),
+        (Some(1), Some(4), answer(has_run.clone()), asks()),
+        (Some(1), None, answer(has_run), refused(true)),
+    ] {
+        let mut case = Case { reports: [("a:1", origin)].into(), ..case(Directory::default()) };
+        case.facts.backup_hash = hash;
+        let config = config(&format!("NODE_ID=4 PEER_ADVERTISE=d:1 JOIN=a:1 {AUTO}"));
+        check(&config, case, &[cluster(listed, &[])], &expected);
     }
 }
 

@@ -89,7 +89,9 @@ impl Operator {
             Action::Correct(Correction::IdentitySettings | Correction::ClaimsPlace) => {
                 !self.before_mistake.is_empty() || world.hosts[at].is_copy
             }
-            Action::Correct(Correction::CopiedSettings) => world.hosts[at].is_copy,
+            Action::Correct(Correction::CopiedSettings | Correction::OwnCluster) => {
+                world.hosts[at].is_copy
+            }
             Action::NameMembersWithData => !self.unnamed_members(at).is_empty(),
             // Do not begin another restore if `RAFT_RESTORE` is already set.
             Action::RestoreBackup => world.hosts[at].env.restore.is_none(),

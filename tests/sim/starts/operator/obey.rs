@@ -125,7 +125,7 @@ impl Operator {
                 }
             }
             Action::AddMember => self.add_member(at),
-            Action::Correct(Correction::CopiedSettings) => self.retire(at),
+            Action::Correct(Correction::CopiedSettings | Correction::OwnCluster) => self.retire(at),
             Action::SetClocks => {
                 self.world.hosts.iter_mut().for_each(|host| host.clock_lead = Duration::ZERO);
             }
