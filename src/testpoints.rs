@@ -331,7 +331,7 @@ instruments! {
         ForcedCopyObeyed = "a forced copy stops the cluster of its original",
         ForcedCopyGoesOn = "a forced copy keeps running although its original takes part",
         RemovedCopyObeyed = "a forced copy of a removed member stops the cluster",
-        RefusalsObeyed = "a refused connection stops a member, whatever the survey shows",
+        CallerHeeded = "the report of a mere caller stops a member that has data",
         DrillJoins = "a process with RAFT_RESTORE joins a cluster that began without the backup",
         EmptyReporterCounts = "an empty member fences another empty one",
         RecreatedRefused = "an empty member insists on the first directory of an empty peer",

@@ -1,6 +1,7 @@
 //! `raft.v1.Survey`: members exchange reports of their data directories (`node::survey`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -8,7 +9,8 @@ use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use crate::node::survey::{Ancestry, Answers, Force, Probe, Report, RestorePoint, legacy};
+use crate::net::tls::PeerConnection;
+use crate::node::survey::{Ancestry, Answers, Force, Probe, Report, RestorePoint};
 use crate::proto::raft as wire;
 use crate::proto::raft::survey_client::SurveyClient;
 use crate::proto::raft::survey_server::{Survey, SurveyServer};
@@ -28,24 +30,22 @@ const DETAILS_BYTES_MAX: usize = 8 << 10;
 /// The metadata key for a [`wire::ReportAncestry`].
 const ANCESTRY: &str = "ancestry-bin";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
-    Request,
-    Response,
-}
-
 /// The outcome of asking one peer address for the report on its data directory.
 pub(crate) enum Answer {
     Report(Box<Report>),
-    /// The peer runs release 0.1.0, which has no survey service.
-    Unsupported,
-    /// A member runs there, but one side cannot decode the other's report. The value says why.
+    /// A gRPC server runs there, but it has no survey, or one side cannot decode the other's report.
+    /// The value says why.
     Unreadable(String),
     Silence,
 }
 
-/// A caller's report, and the channel for this member's reply.
-pub(crate) type Call = (Report, oneshot::Sender<Report>);
+/// A peer's request.
+pub(crate) struct Call {
+    pub(crate) report: Report,
+    /// The host from which the request came, with the port that the caller advertises.
+    pub(crate) origin: String,
+    pub(crate) reply: oneshot::Sender<Report>,
+}
 
 /// Implements `raft.v1.Survey`.
 pub(crate) struct SurveyService {
@@ -76,16 +76,20 @@ impl Survey for SurveyService {
         let report = decode(report, &metadata)?;
         check_caller(&extensions, report.id.get(), || Some(report.address.clone()))?;
         let is_member = self.callers.is_member(report.id.get(), &metadata, &extensions);
+        let port = parse_address(&report.address)?.port();
+        let from = extensions.get::<PeerConnection>().and_then(|connection| connection.address);
+        let origin = from.map(|from| SocketAddr::new(from.ip().to_canonical(), port).to_string());
+        let origin = origin.unwrap_or_else(|| report.address.clone());
         let (reply, local_report) = oneshot::channel();
         self.calls
-            .try_send((report, reply))
+            .try_send(Call { report, origin, reply })
             .map_err(|_| Status::unavailable("too many surveys"))?;
         let mut local_report = local_report.await.map_err(|_| Status::unavailable(self.refusal))?;
         // Only a member gets the checksum of an entry, because a short or guessable value can be
         // computed from that checksum.
         local_report.probe.take_if(|_| !is_member);
         let mut metadata = MetadataMap::new();
-        let local_report = encode(local_report, Direction::Response, &mut metadata);
+        let local_report = encode(local_report, &mut metadata);
         Ok(Response::from_parts(metadata, local_report, Extensions::new()))
     }
 }
@@ -94,7 +98,9 @@ impl From<Result<Report, Status>> for Answer {
     fn from(exchanged: Result<Report, Status>) -> Self {
         match exchanged {
             Ok(report) => Self::Report(Box::new(report)),
-            Err(status) if status.code() == Code::Unimplemented => Self::Unsupported,
+            Err(status) if status.code() == Code::Unimplemented => {
+                Self::Unreadable("the address is not a raft-node peer port".to_owned())
+            }
             Err(status) if matches!(status.code(), Code::InvalidArgument | Code::OutOfRange) => {
                 Self::Unreadable(status.message().to_owned())
             }
@@ -110,7 +116,7 @@ pub(crate) async fn exchange(
     local_report: Report,
 ) -> Result<Report, Status> {
     let mut client = SurveyClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let local_report = encode(local_report, Direction::Request, &mut metadata);
+    let local_report = encode(local_report, &mut metadata);
     let request = Request::from_parts(metadata, Extensions::new(), local_report);
     let (metadata, report, _) = client.exchange(request).await?.into_parts();
     decode(report, &metadata)
@@ -165,16 +171,11 @@ fn decode_ancestry(ancestry: &wire::ReportAncestry) -> Result<Ancestry, Status> 
     })
 }
 
-/// The message in the header `key`. `None` if the header is absent, as in an earlier release.
-fn attachment<M: Message + Default>(
-    metadata: &MetadataMap,
-    key: &str,
-) -> Result<Option<M>, Status> {
-    let decode = |value: &BinaryMetadataValue| {
-        let message = value.to_bytes().ok().and_then(|bytes| M::decode(bytes).ok());
-        message.ok_or_else(|| Status::invalid_argument(format!("the header {key} is damaged")))
-    };
-    metadata.get_bin(key).map(decode).transpose()
+/// The message in the header `key`.
+fn attachment<M: Message + Default>(metadata: &MetadataMap, key: &str) -> Result<M, Status> {
+    let message = metadata.get_bin(key).and_then(|value| M::decode(value.to_bytes().ok()?).ok());
+    message
+        .ok_or_else(|| Status::invalid_argument(format!("the header {key} is missing or damaged")))
 }
 
 /// Reads an `ID=ADDRESS` from a report's list of addresses. `None` for a plain address.
@@ -183,27 +184,18 @@ fn overflowed_member(text: &str) -> Option<wire::Address> {
     Some(wire::Address { id: id.parse().ok()?, address: address.to_owned() })
 }
 
-fn encode(
-    report: Report,
-    direction: Direction,
-    metadata: &mut MetadataMap,
-) -> wire::DirectoryReport {
+fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
     let ancestry = encode_ancestry(&report).encode_to_vec();
     metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
-    let mut forces = report.ancestry.forces;
-    forces.retain(|force| {
-        direction == Direction::Response || legacy::is_shown_in_request(force, report.id)
-    });
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
     let mut details = wire::ReportDetails {
         targets: report.targets.into_iter().map(NodeId::get).collect(),
         founder: report.is_initial_member,
-        forced_at: forces.last().map(|force| encode_entry(force.first)),
-        has_leader: report.has_leader == Some(true),
+        has_leader: report.has_leader,
         starting: report.is_starting,
         members: report.members.into_iter().map(member).collect(),
     };
-    let mut addresses: Vec<String> = report.addresses.into_iter().collect();
+    let mut addresses = Vec::new();
     if details.encoded_len() > DETAILS_BYTES_MAX {
         let members = details.members.drain(..);
         addresses.extend(members.map(|wire::Address { id, address }| format!("{id}={address}")));
@@ -225,7 +217,6 @@ fn encode(
         address: report.address,
         cluster: report.cluster_id,
         family: report.family,
-        left: forces.iter().map(|force| force.left).collect(),
         directory: report.directory.0,
         process: report.process,
         origin_ms: report.founded_ms,
@@ -245,25 +236,12 @@ fn encode(
 
 fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Report, Status> {
     parse_address(&report.address)?;
-    let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS)?;
-    let has_leader = details.as_ref().map(|details| details.has_leader);
-    let id = decode_id(report.id)?;
-    let details = details.unwrap_or(wire::ReportDetails {
-        founder: legacy::is_initial_member(report.family),
-        ..Default::default()
-    });
-    let extension: Option<wire::ReportAncestry> = attachment(metadata, ANCESTRY)?;
-    let first = details.forced_at.map_or_default(decode_entry);
-    let ancestry = match &extension {
-        Some(extension) => decode_ancestry(extension)?,
-        None => Ancestry { restore: None, forces: legacy::forces(id, &report.left, first) },
-    };
-    let extension = extension.unwrap_or_default();
+    let details: wire::ReportDetails = attachment(metadata, DETAILS)?;
+    let extension: wire::ReportAncestry = attachment(metadata, ANCESTRY)?;
     let overflowed = report.addresses.iter().filter_map(|text| overflowed_member(text));
     let members = details.members.into_iter().chain(overflowed);
     let members = members.map(|member| Ok((decode_id(member.id)?, member.address)));
     let members = members.collect::<Result<_, Status>>()?;
-    let addresses = report.addresses.into_iter().filter(|text| overflowed_member(text).is_none());
     let mut directories = BTreeMap::new();
     let mut acknowledged = BTreeMap::new();
     let mut answers = BTreeMap::new();
@@ -276,18 +254,18 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         }
     }
     Ok(Report {
-        id,
+        id: decode_id(report.id)?,
         address: report.address,
         cluster_id: report.cluster,
         targets: decode_ids(details.targets)?,
         family: report.family,
         is_initial_member: details.founder,
-        ancestry,
+        ancestry: decode_ancestry(&extension)?,
         names_backup: extension.names_backup,
         revision: extension.revision,
         voters: decode_ids(extension.voters)?,
         reached: decode_ids(extension.reached)?,
-        has_leader,
+        has_leader: details.has_leader,
         is_starting: details.starting,
         members,
         directory: DirectoryId(report.directory),
@@ -302,7 +280,6 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         probe: report
             .probe
             .map(|id| Probe { id: decode_entry(id), checksum: report.probe_checksum }),
-        addresses: addresses.collect(),
         directories,
         started: decode_ids(report.started)?,
         removed: decode_ids(report.removed)?,
@@ -337,7 +314,7 @@ mod tests {
             revision: 25,
             voters: [one, two].into(),
             reached: [two].into(),
-            has_leader: Some(true),
+            has_leader: true,
             is_starting: true,
             members: [(two, "node2:5001".to_owned())].into(),
             directory: DirectoryId(10),
@@ -350,7 +327,6 @@ mod tests {
             last: entry(15),
             committed: entry(14),
             probe: Some(Probe { id: entry(13), checksum: 16 }),
-            addresses: ["node2:5001".to_owned()].into(),
             directories: [(two, DirectoryId(17)), (three, DirectoryId(18))].into(),
             started: [two].into(),
             removed: [three].into(),
@@ -362,30 +338,8 @@ mod tests {
     #[test]
     fn survey_report_is_unchanged_by_encoding_and_decoding() {
         let mut metadata = MetadataMap::new();
-        let sent = encode(report(), Direction::Request, &mut metadata);
+        let sent = encode(report(), &mut metadata);
         assert_eq!(decode(sent, &metadata).expect("valid"), report());
-    }
-
-    #[test]
-    fn survey_report_from_an_older_release_gets_defaults_for_missing_fields() {
-        let sent = encode(report(), Direction::Request, &mut MetadataMap::new());
-        let read = decode(sent, &MetadataMap::new()).expect("valid");
-        assert_eq!(
-            (read.has_leader, read.is_initial_member, read.is_starting),
-            (None, true, false)
-        );
-        assert!(read.targets.is_empty() && read.members.is_empty());
-    }
-
-    #[test]
-    fn old_format_survey_request_lists_only_clusters_forced_by_its_sender() {
-        for (direction, expected) in
-            [(Direction::Request, &[9][..]), (Direction::Response, &[6, 9])]
-        {
-            let sent = encode(report(), direction, &mut MetadataMap::new());
-            let forces = decode(sent, &MetadataMap::new()).expect("valid").ancestry.forces;
-            assert_eq!(forces.iter().map(|force| force.left).collect::<Vec<_>>(), expected);
-        }
     }
 
     #[test]
@@ -393,11 +347,10 @@ mod tests {
         for (host_bytes, fits_header) in [(100, true), (250, false)] {
             let member = |raw| (decode_id(raw).unwrap(), format!("{raw:a>host_bytes$}:5001"));
             let members: BTreeMap<_, _> = (1..=MEMBERS_MAX as u64).map(member).collect();
-            let large =
-                Report { addresses: members.values().cloned().collect(), members, ..report() };
+            let large = Report { members, ..report() };
             let mut metadata = MetadataMap::new();
-            let sent = encode(large.clone(), Direction::Request, &mut metadata);
-            let details: wire::ReportDetails = attachment(&metadata, DETAILS).unwrap().unwrap();
+            let sent = encode(large.clone(), &mut metadata);
+            let details: wire::ReportDetails = attachment(&metadata, DETAILS).unwrap();
             assert_eq!(!details.members.is_empty(), fits_header);
             assert!(sent.encoded_len() < BYTES_MAX);
             assert_eq!(decode(sent, &metadata).expect("valid"), large);
@@ -405,12 +358,14 @@ mod tests {
     }
 
     #[test]
-    fn damaged_report_is_unreadable_and_does_not_count_as_an_earlier_release() {
+    fn damaged_or_incomplete_report_is_unreadable() {
         type Damage = fn(&mut wire::DirectoryReport, &mut MetadataMap);
         fn garbage() -> BinaryMetadataValue {
             BinaryMetadataValue::from_bytes(&[0xff])
         }
-        let damages: [Damage; 5] = [
+        let damages: [Damage; 7] = [
+            |_, metadata| drop(metadata.remove_bin(DETAILS)),
+            |_, metadata| drop(metadata.remove_bin(ANCESTRY)),
             |_, metadata| drop(metadata.insert_bin(DETAILS, garbage())),
             |_, metadata| drop(metadata.insert_bin(ANCESTRY, garbage())),
             |sent, _| sent.removed.push(0),
@@ -419,7 +374,7 @@ mod tests {
         ];
         for (number, damage) in damages.into_iter().enumerate() {
             let mut metadata = MetadataMap::new();
-            let mut sent = encode(report(), Direction::Response, &mut metadata);
+            let mut sent = encode(report(), &mut metadata);
             damage(&mut sent, &mut metadata);
             assert!(matches!(decode(sent, &metadata).into(), Answer::Unreadable(_)), "{number}");
         }

@@ -44,8 +44,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
 /// The poll interval while no exchange of reports with a peer is urgent. As soon as an exchange
 /// becomes urgent, the survey task returns to [`POLL_INTERVAL`].
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a fenced member tries to send its final report, which says why it stops.
-const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a fenced member goes on exchanging reports before it exits. Its peers heed only answers,
+/// and each of them calls within this time.
+const LINGER: Duration = Duration::from_secs(1);
 /// How long a member without data may be unable to serve before it logs the reason.
 const EMPTY_NOTICE: Duration = Duration::from_secs(3);
 /// How long a member of an existing cluster may be unable to serve before it logs the reason. By
@@ -135,6 +136,8 @@ struct Task {
     /// The findings (problems seen in peers' reports) that were logged, each with the id of the
     /// peer's process at that time. A finding is logged again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
+    /// The peers that refuse this member's connections, each with the reason that was logged.
+    rejections: BTreeMap<NodeId, PeerRejection>,
     /// When the member became unable to serve, and the reason that was last logged. `None` while it
     /// can serve.
     stalled: Option<(Instant, Option<Stall>)>,
@@ -176,6 +179,7 @@ async fn run(
         newcomers: Vec::new(),
         lineage_write_failure: None,
         logged: BTreeMap::new(),
+        rejections: BTreeMap::new(),
         stalled: None,
     };
     let handle = &task.member.handle;
@@ -192,11 +196,7 @@ async fn run(
                 task.ask_due(now).await?
             }
             Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
-            Some((peer_report, reply)) = calls.recv() => {
-                let local = task.on_report(ReportSource::Called, &peer_report).await?;
-                drop(reply.send(task.survey.report(&local)));
-                local
-            }
+            Some(call) = calls.recv() => task.on_call(call).await?,
             Some(event) = links.recv() => task.on_link(event).await?,
             Ok(()) = statuses.changed(), if is_at_rest => task.local(LATEST).await?,
             Ok(()) = members.changed(), if is_at_rest => task.local(LATEST).await?,
@@ -209,8 +209,8 @@ async fn run(
         task.report_conditions(&local);
         task.report_stall(&local);
     }
-    drop((calls, links));
-    stop_reason.send_replace(Some(task.end().await?));
+    drop(links);
+    stop_reason.send_replace(Some(task.end(calls).await?));
     Some(())
 }
 
@@ -257,7 +257,6 @@ impl Task {
             Answer::Report(peer_report) => {
                 return self.on_report(ReportSource::Asked(&address), &peer_report).await;
             }
-            Answer::Unsupported => self.survey.on_unsupported(&address),
             Answer::Unreadable(why) => {
                 self.survey.on_unreadable(&address);
                 if self.is_unlogged(&address, Finding::Unreadable, 0) {
@@ -277,14 +276,23 @@ impl Task {
         self.local(LATEST).await
     }
 
+    async fn on_call(&mut self, Call { report, origin, reply }: Call) -> Option<Local> {
+        let local = self.on_report(ReportSource::Called { origin: &origin }, &report).await?;
+        drop(reply.send(self.survey.report(&local)));
+        Some(local)
+    }
+
     async fn on_report(&mut self, from: ReportSource<'_>, peer_report: &Report) -> Option<Local> {
         let local = self.local(peer_report.probe.map_or(LATEST, |probe| probe.id.index)).await?;
+        let was_fenced = self.survey.verdict().is_some();
         let finding = self.survey.on_report(&local, from, peer_report);
-        self.record_fence(finding, peer_report);
-        if let Some(finding) = finding {
-            self.on_finding(finding, peer_report);
+        if matches!(from, ReportSource::Asked(_)) {
+            self.record_fence(finding, peer_report);
         }
-        if let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
+        if let Some(finding) = finding {
+            self.on_finding(finding, self.survey.locate(from, peer_report), peer_report);
+        }
+        if !was_fenced && let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
             let (peer, addr) = (peer_report.id.get(), peer_report.address.as_str());
             let (own_last, peer_last) = (local.log.last, peer_report.last);
             let reason = fence.reason.as_str();
@@ -324,13 +332,13 @@ impl Task {
         }
     }
 
-    fn on_finding(&mut self, finding: Finding, peer_report: &Report) {
+    fn on_finding(&mut self, finding: Finding, address: &str, peer_report: &Report) {
         if finding == Finding::Recreated
             && let Err(error) = self.member.directories.locked().forget(peer_report.id)
         {
             warn!(%error, "could not delete the record of a peer's earlier data directory");
         }
-        let Report { id, address, cluster_id, last, process, .. } = peer_report;
+        let Report { id, cluster_id, last, process, .. } = peer_report;
         if self.is_unlogged(address, finding, *process) {
             let (peer, cluster) = (id.get(), format!("{cluster_id:016x}"));
             let what = describe(&self.config, finding, address);
@@ -348,20 +356,23 @@ impl Task {
     async fn on_link(&mut self, event: LinkEvent) -> Option<Local> {
         let local = self.local(LATEST).await?;
         match event {
-            LinkEvent::Accepted(peer) => drop(self.survey.on_rejection(peer, None)),
+            LinkEvent::Accepted(peer) => {
+                self.rejections.remove(&peer);
+                self.survey.on_connection(peer, true);
+            }
             LinkEvent::Rejected(peer, why) => self.on_rejection(peer, why),
             LinkEvent::Ended(peer) => {
                 // Drop the survey's separate connection to this peer. That connection may be dead
                 // too, and the next exchange of reports would then fail.
                 self.channels.retain(|address, _| local.log.peers.get(&peer) != Some(address));
-                self.survey.on_disconnection(peer);
+                self.survey.on_connection(peer, false);
             }
         }
         Some(local)
     }
 
     fn on_rejection(&mut self, by: NodeId, why: PeerRejection) {
-        if self.survey.on_rejection(by, Some(why)) {
+        if self.rejections.insert(by, why) != Some(why) {
             let meaning = match why {
                 PeerRejection::Removed => "this member was removed from the cluster",
                 PeerRejection::ClusterLeft => {
@@ -437,6 +448,7 @@ impl Task {
     fn report_conditions(&self, local: &Local) {
         let mut conditions = self.member.handle.conditions();
         conditions.rivals = self.survey.rivals();
+        conditions.claimants = self.survey.claimants();
         conditions.is_rolled_back = self.survey.is_rolled_back();
         let restore = self.survey.restore_outcome(&local.log);
         conditions.is_restore_ignored = restore == Some(RestoreOutcome::Ignored);
@@ -477,9 +489,8 @@ impl Task {
     }
 
     /// Returns the reason why this member must stop. If the member is fenced, first saves the fence
-    /// to disk. If its data directory is superseded or rolled back, also reports that to the other
-    /// members.
-    async fn end(mut self) -> Option<StopReason> {
+    /// to disk, and lets its peers learn why it goes.
+    async fn end(mut self, mut calls: mpsc::Receiver<Call>) -> Option<StopReason> {
         let fence = match self.survey.verdict()? {
             Verdict::Removed => return Some(StopReason::Removed),
             Verdict::Fenced(fence) => fence.clone(),
@@ -489,14 +500,25 @@ impl Task {
         let is_unused = local.as_ref().is_some_and(Local::is_unused);
         let reason = fencing::record(fence, &self.disk, is_unused).await;
         let Some(local) = local else { return Some(reason) };
-        let local_report = self.survey.report(&local);
-        if local_report.superseded_by.is_some() || local_report.is_rolled_back {
+        let is_exit = matches!(reason, StopReason::Fenced(_));
+        let final_report = self.survey.report(&local);
+        let lingers = is_exit || final_report.superseded_by.is_some();
+        if lingers || final_report.is_rolled_back {
             self.exchanges.clear();
             for address in self.survey.addresses(&local.log) {
                 let local_report = self.survey.request(&local, &address);
                 self.begin_exchange(address, local_report);
             }
-            drop(tokio::time::timeout(FINAL_REPORT_TIMEOUT, self.exchanges.count()).await);
+            let farewell = async {
+                while lingers || !self.exchanges.is_empty() {
+                    tokio::select! {
+                        Some(_) = self.exchanges.next() => {}
+                        Some(call) = calls.recv() => drop(self.on_call(call).await),
+                        else => break,
+                    }
+                }
+            };
+            drop(tokio::time::timeout(LINGER, farewell).await);
         }
         Some(reason)
     }
@@ -511,14 +533,17 @@ fn describe(config: &NodeConfig, finding: Finding, address: &str) -> String {
         }
         Finding::Rival => return Cause::Rival(address.to_owned()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
-        Finding::Forced => {
-            "a process at an unknown address belongs to a cluster that was created with \
-             RAFT_FORCE_NEW_CLUSTER. It uses the data of a member of this cluster. If that member \
-             still takes part in this cluster, the forced cluster is only a copy and has to stop"
+        Finding::Unconfirmed => {
+            "a process claims to have a history that replaces this member's. This member goes on, \
+             because it has not found that process at a member's address. If that is an old \
+             machine or a copy, stop it, and keep this cluster's data. Otherwise see \"Who stops\" \
+             in docs/recovery.md"
         }
         Finding::OtherHistory => {
-            "a peer has a different data directory from the one recorded for it, and has to \
-             stop. The data here is kept: see \"Two histories\" in docs/recovery.md"
+            "a peer belongs to a cluster that began later than this member's, with the same \
+             settings. That peer stops only if this process answers at this member's address. If \
+             this machine is left from an earlier installation, stop it. Otherwise see \"Two \
+             histories\" in docs/recovery.md"
         }
         Finding::Recreated => {
             "a peer got a new data directory. That is harmless, because this member has no data yet"
@@ -537,7 +562,8 @@ fn describe(config: &NodeConfig, finding: Finding, address: &str) -> String {
         }
         Finding::Unreadable => {
             "a peer and this member cannot read each other's reports, so they cannot compare their \
-             data directories. Check that a proxy between them passes all gRPC headers unchanged"
+             data directories. Check that the address is a peer port, that the peer runs 0.6.0 or \
+             later, and that any proxy between them passes all gRPC headers unchanged"
         }
     };
     what.to_owned()

@@ -32,7 +32,7 @@ pub(super) fn is_superseded(member: &Report, reporter: &Report) -> bool {
     // instead. Example: member 4 joins a cluster that formed by accident, and records member 1's
     // new directory. That record must not stop member 1 when it returns with its old volume.
     let (contested, other) = if is_contested { (member, reporter) } else { (reporter, member) };
-    if is_contested != contests && (!differ || contested.may_list(other.id)) {
+    if is_contested != contests && (!differ || contested.lists(other.id)) {
         return is_contested;
     }
     let order = member.founded_ms.cmp(&reporter.founded_ms);

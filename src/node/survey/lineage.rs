@@ -65,10 +65,7 @@ impl Survey {
         mutate!(DataBeforeLineage => return false);
         let is_joining = log.config.voters.is_empty();
         let is_sole_voter = log.config.voters.len() == 1;
-        let required = if !self.peers.unsurveyed.is_empty() {
-            // Do not wait for a peer that sends no reports.
-            LineageSource::OwnClock
-        } else if is_joining || self.cluster_exists {
+        let required = if is_joining || self.cluster_exists {
             LineageSource::MemberWithData
         } else if is_sole_voter || self.settings.forms_at_once {
             return false;

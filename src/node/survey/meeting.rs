@@ -1,21 +1,18 @@
-//! Decides whether the sender of a report is a witness for this member, so that a member of an
-//! unrelated cluster never stops this member.
+//! The two reports of one survey call, and the two questions that come before their content:
 //!
-//! Equal cluster ids are not enough. The id depends only on the token and the ids of the initial
-//! members, so many clusters share it, and addresses get mistyped or reused.
-//!
-//! Example: two clusters have members 1 to 3 and the same token. By a typo, member 1 of one cluster
-//! calls member 2 of the other. Their other addresses differ, so neither member stops.
+//! 1. Is the sender a *witness*, whose report may change this member? That depends on where the
+//!    report came from, because settings get copied and a report can be forged.
+//! 2. Do the two belong together, so that their histories can be *compared*? Equal cluster ids are
+//!    not enough. Many clusters share an id, and addresses get mistyped or reused.
 
 use crate::raft::NodeId;
 use crate::storage::{Fence, FenceReason, Reporter};
 use crate::testpoints::mutate;
 
-use super::compare;
 use super::report::Report;
 use super::types::Settings;
+use super::{compare, succession};
 
-/// The two reports of one survey call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Meeting<'a> {
     pub(super) own: &'a Report,
@@ -24,23 +21,38 @@ pub(super) struct Meeting<'a> {
     pub(super) asked: Option<&'a str>,
 }
 
-impl<'a> Meeting<'a> {
-    fn caller(&self) -> &'a Report {
-        if self.asked.is_some() { self.own } else { self.sender }
+impl Meeting<'_> {
+    /// Whether the sender's report may change this member. A member with data heeds only the answer
+    /// to its own call. A member without data also heeds a caller that has some, because it may not
+    /// know that caller's address.
+    ///
+    /// A known member is heard only at its listed address. Example: a machine of an earlier trial
+    /// boots, and calls as member 1. The real member 1 answers at that member's address.
+    pub(super) fn is_witness(&self, settings: &Settings) -> bool {
+        let Self { own, sender, asked } = *self;
+        mutate!(CallerHeeded => return true);
+        let is_heard = asked.is_some() || (own.is_unused && sender.has_history());
+        let is_in_place = self.is_at_listed_address()
+            || !own.has_met(sender.id)
+            || succession::is_forced_from_the_history_of(sender, own);
+        // An empty member heeds a peer that can only dial. If it could form a cluster, it heeds all.
+        let is_needed = !own.has_history() && (own.knows(sender) || !settings.initial.is_empty());
+        is_heard && (is_in_place || is_needed)
     }
 
-    fn receiver(&self) -> &'a Report {
-        if self.asked.is_some() { self.sender } else { self.own }
+    /// Whether the sender has answered at the address that this member lists for the sender's id.
+    pub(super) fn is_at_listed_address(&self) -> bool {
+        self.own.targets.contains(&self.sender.id)
     }
 
-    /// Whether the receiver is the member that the caller expects at the called address.
-    pub(super) fn is_listed(&self) -> bool {
-        self.caller().targets.contains(&self.receiver().id)
-    }
-
-    /// The address at which the sender has answered, if this member expects the sender there.
-    pub(super) fn listed_address(&self) -> Option<&'a str> {
-        self.asked.filter(|_| self.is_listed())
+    /// Whether the sender expects this member's id at this member's address.
+    pub(super) fn is_listed_by_sender(&self) -> bool {
+        let Self { own, sender, asked } = *self;
+        if asked.is_some() {
+            sender.members.get(&own.id).is_some_and(|at| at.eq_ignore_ascii_case(&own.address))
+        } else {
+            sender.targets.contains(&own.id)
+        }
     }
 
     /// Whether the sender says nothing about this member's cluster or its addresses. That holds for
@@ -59,23 +71,34 @@ impl<'a> Meeting<'a> {
         sender.is_inquiry() || sender.id == own.id || is_leftover
     }
 
-    /// Whether this member compares its history with the sender's.
+    /// Whether the two belong together: one lists the other, or a force has split them.
     pub(super) fn is_compared(&self, settings: &Settings) -> bool {
+        let Self { own, sender, .. } = *self;
+        mutate!(UnlistedCompared => return true);
+        (self.is_at_listed_address() && is_of_one_deployment(own, sender))
+            || (self.is_listed_by_sender() && is_of_one_deployment(sender, own))
+            || succession::is_forced_from_the_history_of(sender, own)
+            || self.may_forbid_a_new_cluster(settings)
+    }
+
+    /// Whether this member has no client data, and the sender may show that it must not begin a
+    /// cluster. Weak evidence is enough, because the member has nothing to lose.
+    fn may_forbid_a_new_cluster(&self, settings: &Settings) -> bool {
         let Self { own, sender, asked } = *self;
-        // An empty member that could form a cluster accepts evidence from any address that it
-        // surveys. It has no data to lose, and must not form a second cluster.
         let may_form = !settings.initial.is_empty();
-        let is_asked = asked.is_some() && !own.has_history() && (self.is_listed() || may_form);
-        // A member without client data also accepts evidence from a forced or restored successor
-        // cluster that no longer lists it. Example: member 1 forces a new cluster and removes
-        // members 2 and 3. If members 2 and 3 return empty, member 1's report keeps them from
-        // forming the old cluster again.
+        let is_asked = self.is_at_listed_address() || (asked.is_some() && may_form);
+        // Example: member 1 began alone, and was removed. It returns empty, and knows no peer.
+        let is_removed = settings.initial.len() == 1
+            && sender.cluster_id == own.cluster_id
+            && sender.removed.contains(&own.id);
+        // Example: member 1 is forced, and removes members 2 and 3. If they return empty, member
+        // 1's report keeps them from forming the old cluster again.
         let is_of_family = sender.family == Some(own.cluster_id) && sender.has_history();
         let is_successor =
             sender.has_left(own) || (is_of_family && sender.cluster_id != own.cluster_id);
         let is_succeeded = may_form && own.is_unused && is_successor;
         mutate!(SuccessorUnheard => let is_succeeded = false);
-        is_asked || is_succeeded || are_compared(self.caller(), self.receiver())
+        (!own.has_history() && (is_asked || is_removed)) || is_succeeded
     }
 
     /// The fence with which this member stops for `reason`. It names the sender as the witness.
@@ -88,38 +111,32 @@ impl<'a> Meeting<'a> {
     }
 }
 
-/// Whether the histories of `caller` and `receiver` may be compared. The receiver must be the
-/// member that the caller expects at the called address. All members of a cluster are still
-/// compared, because each surveys all of its peers.
-pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
-    let is_listed = caller.targets.contains(&receiver.id);
-    mutate!(UnlistedCompared => let is_listed = true);
-    // If the reports have no directory id in common, the receiver must be an initial member. Only
-    // initial members can begin a second history by accident: joined members get existing data.
-    let is_initial_member = receiver.is_initial_member;
+/// Whether `listed` is the member that `lister` means, and no stranger at that member's address.
+///
+/// Example: two clusters have members 1 to 3 and the same token. By a typo, member 1 of one cluster
+/// calls member 2 of the other. Their other addresses differ, so neither member stops.
+fn is_of_one_deployment(lister: &Report, listed: &Report) -> bool {
+    // Without a common directory id, the listed member must be an initial member. Only initial
+    // members can begin a second history by accident: joined members get existing data.
+    let is_initial_member = listed.is_initial_member;
     mutate!(JoinerClaimed => let is_initial_member = true);
-    is_listed
-        && (caller.shares_a_directory(receiver)
-            || (is_initial_member && !conflict(caller, receiver)))
+    lister.shares_a_directory(listed) || (is_initial_member && !conflict(lister, listed))
 }
 
 /// Whether the two member lists conflict, which indicates unrelated clusters. They conflict if they
 /// give one member different addresses. But an address in `RAFT_PEERS` may just be stale. So the
 /// difference is ignored if one side has never met that member, and the lists agree on some address
-/// besides the receiver's.
+/// besides that of the `listed` member.
 ///
 /// Example: member 1 starts empty with an old address for member 3, and member 2 calls it. They
 /// agree on member 2's address, so there is no conflict.
-fn conflict(caller: &Report, receiver: &Report) -> bool {
+fn conflict(lister: &Report, listed: &Report) -> bool {
     mutate!(ConflictIgnored => return false);
-    let agree = |id: &NodeId| {
-        let at_caller = caller.members.get(id)?;
-        let at_receiver = receiver.members.get(id)?;
-        Some(at_caller.eq_ignore_ascii_case(at_receiver))
-    };
-    let ids = || caller.members.keys();
-    let agree_on_another = ids().any(|id| *id != receiver.id && agree(id) == Some(true));
+    let agree =
+        |id: &NodeId| Some(lister.members.get(id)?.eq_ignore_ascii_case(listed.members.get(id)?));
+    let ids = || lister.members.keys();
+    let agree_on_another = ids().any(|id| *id != listed.id && agree(id) == Some(true));
     mutate!(EmptyInitialMemberClaimed => let agree_on_another = true);
-    let have_met = |id| caller.directory_of(id).is_some() && receiver.directory_of(id).is_some();
+    let have_met = |id| lister.directory_of(id).is_some() && listed.directory_of(id).is_some();
     ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }

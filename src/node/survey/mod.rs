@@ -11,13 +11,13 @@
 //!
 //! | file | rule |
 //! |---|---|
-//! | `relation` | what the sender of a report is to this member. Read this and `response` first |
-//! | `response` | who stops, for each relation |
+//! | `meeting` | whose report counts: a member with data heeds only the answers to its own calls |
+//! | `relation` | what the sender of a report is to this member |
+//! | `response` | who stops, for each relation. Read these three files first |
 //! | `evidence` | carries a response out |
-//! | `meeting` | a member of an unrelated cluster is no witness |
 //! | `compare` | of two histories with one cluster id, the older wins |
 //! | `succession` | a force or restore that is repeated by accident loses to the first |
-//! | `same_history` | a member whose log contradicts or lacks committed entries stops |
+//! | `same_history` | what a member learns from a peer |
 //! | `clones` | of two processes with one directory, the one at the member's address wins |
 //! | `rivals` | a second serving cluster that may get the same clients is reported |
 //! | `applicants` | only the process at a member's address takes that member's place |
@@ -27,7 +27,7 @@
 //! | `participation` | when the member takes part, and votes |
 //! | `peers` | members that start together elect the member with the newest log |
 //! | `schedule` | when each address is surveyed |
-//! | `legacy` | what is assumed about peers of earlier releases |
+//! | `old_directories` | what the directories of earlier releases do not record |
 
 mod applicants;
 mod backup;
@@ -35,9 +35,9 @@ mod bootstrap;
 mod clones;
 mod compare;
 mod evidence;
-pub(crate) mod legacy;
 mod lineage;
 mod meeting;
+mod old_directories;
 mod participation;
 mod peers;
 mod relation;
@@ -51,18 +51,16 @@ mod succession;
 mod tests;
 mod types;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{EntryId, NodeId};
-use crate::storage::{Fence, FenceReason, Newer, Reporter};
+use crate::storage::Fence;
 use crate::testpoints::mutate;
 
 use clones::Clones;
+use evidence::Suspicion;
 use lineage::LineageSource;
-use meeting::Meeting;
 use peers::Peers;
-use response::Disproof;
 use rivals::Rivals;
 use schedule::Schedule;
 
@@ -88,9 +86,6 @@ const SLOW_INTERVAL_MS: u64 = 5000;
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
 /// The time within which every running and reachable member sends at least one survey report.
 pub(crate) const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
-/// How long a member waits for a [`Disproof`] before it fences itself. The peer that can give it
-/// may just be restarting.
-const DISPROOF_WAIT_MS: u64 = 5000;
 
 /// The survey results of this process.
 #[derive(Debug)]
@@ -108,6 +103,8 @@ pub struct Survey {
     peers: Peers,
     clones: Clones,
     rivals: Rivals,
+    /// The senders of [`Finding::Unconfirmed`].
+    claimants: Rivals,
     schedule: Schedule,
     /// When this member last had a leader.
     led_ms: Option<u64>,
@@ -117,20 +114,11 @@ pub struct Survey {
     /// The address of a serving cluster that does not expect this member ([`Stall::LeftOut`]).
     left_out_at: Option<String>,
     rollback: Option<Rollback>,
-    suspicion: Option<Suspicion>,
+    /// By the id of the suspected cluster, because each cluster must be watched for the whole wait.
+    suspicions: BTreeMap<u64, Suspicion>,
     /// The founding time of the history that has superseded this member's history.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
-}
-
-/// A pending decision to fence this member for a forced or restored cluster. The decision waits,
-/// because that cluster may be a mere drill.
-#[derive(Debug)]
-struct Suspicion {
-    disproof: Disproof,
-    fence: Fence,
-    since_ms: u64,
-    latest_ms: u64,
 }
 
 /// Evidence that this directory was rolled back: it lacks entries that the member acknowledged.
@@ -157,12 +145,13 @@ impl Survey {
             peers: Peers::default(),
             clones: Clones::default(),
             rivals: Rivals::default(),
+            claimants: Rivals::default(),
             schedule: Schedule::default(),
             led_ms: None,
             displaced_ms: None,
             left_out_at: None,
             rollback: None,
-            suspicion: None,
+            suspicions: BTreeMap::new(),
             superseded_by: None,
             verdict: None,
             settings,
@@ -191,6 +180,11 @@ impl Survey {
         self.rivals.addresses()
     }
 
+    /// The addresses of the processes whose reports would stop this member if they were witnesses.
+    pub fn claimants(&self) -> Vec<String> {
+        self.claimants.addresses()
+    }
+
     /// Whether the member is known to lack entries that it acknowledged.
     pub(crate) fn is_rolled_back(&self) -> bool {
         self.rollback.as_ref().is_some_and(|rollback| rollback.confirmed_ms.is_some())
@@ -214,34 +208,16 @@ impl Survey {
         self.peers.forget(address);
     }
 
-    /// Records that a member runs at `address`, but that its report cannot be read. That member may
+    /// Records that a process answers at `address`, but with no readable report. That process may
     /// have data, so an empty member forms no cluster meanwhile.
     pub fn on_unreadable(&mut self, address: &str) {
         self.on_silence(address);
         self.pending.insert(address.to_owned());
     }
 
-    /// Records that the process at `address` does not support surveys.
-    pub fn on_unsupported(&mut self, address: &str) {
-        self.on_silence(address);
-        self.peers.unsurveyed.addresses.insert(address.to_owned());
-    }
-
-    /// Records how the peer `by` answered this member's connection. `why` is the reason for a
-    /// permanent refusal, or `None` for acceptance. Returns whether the peer's answer has changed.
-    pub fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> bool {
-        if why.is_none() {
-            self.schedule.on_connection(by, true);
-        }
-        let rejections = &mut self.peers.unsurveyed.rejections;
-        let known = rejections.remove(&by);
-        rejections.extend(why.map(|why| (by, why)));
-        known != why
-    }
-
-    /// Records that this member's connection to `peer` has closed.
-    pub fn on_disconnection(&mut self, peer: NodeId) {
-        self.schedule.on_connection(peer, false);
+    /// Records that the connection which this member dials to `peer` has opened or closed.
+    pub fn on_connection(&mut self, peer: NodeId, is_open: bool) {
+        self.schedule.on_connection(peer, is_open);
     }
 
     /// Updates the verdict and the survey schedule from the member's own state and the time.
@@ -249,54 +225,12 @@ impl Survey {
         let Local { now_ms, log, .. } = local;
         self.peers.retain(log, *now_ms);
         self.rivals.expire(*now_ms);
+        self.claimants.expire(*now_ms);
         if log.has_leader {
             self.led_ms = Some(*now_ms);
         }
-        let peers = &self.peers;
-        self.suspicion.take_if(|Suspicion { disproof, latest_ms, .. }| {
-            let is_disproved = match *disproof {
-                Disproof::OriginalRuns(original) => peers.get(original).is_some(),
-                Disproof::ClusterServes => log.has_leader || !peers.are_all_starting(),
-            };
-            is_disproved || now_ms - *latest_ms > SETTLE_MS
-        });
-        if self.verdict.is_none() {
-            self.verdict =
-                self.due_fence(local).map(Verdict::Fenced).or_else(|| self.refusal(local));
-        }
+        self.conclude(local);
         self.update_schedule(local);
-    }
-
-    fn stop(&mut self, reason: FenceReason, meeting: &Meeting) {
-        self.verdict = Some(Verdict::Fenced(meeting.fence(reason)));
-    }
-
-    fn due_fence(&self, Local { now_ms, log, .. }: &Local) -> Option<Fence> {
-        if let Some(leader) = log.contradicted_by {
-            return Some(fence_by(FenceReason::Contradicted, leader, Newer::There, log));
-        }
-        if let Some(Suspicion { fence, since_ms, .. }) = &self.suspicion {
-            return (now_ms - since_ms >= DISPROOF_WAIT_MS).then(|| fence.clone());
-        }
-        let rollback = self.rollback.as_ref().filter(|rollback| rollback.confirmed_ms.is_some())?;
-        self.peers.can_rebuild(self.settings.id, log).then(|| rollback.fence.clone())
-    }
-
-    /// Decides whether this member must exit because peers refuse its connections. Only peers that
-    /// are too old to support surveys count.
-    fn refusal(&self, local: &Local) -> Option<Verdict> {
-        let log = &local.log;
-        let is_unused = local.is_unused();
-        let (why, by) = self.peers.unsurveyed.refusal(log, is_unused)?;
-        let reason = match why {
-            PeerRejection::Removed => return Some(Verdict::Removed),
-            _ if is_unused => FenceReason::Emptied,
-            PeerRejection::ClusterLeft => FenceReason::ClusterLeft,
-            PeerRejection::OtherDirectory | PeerRejection::ClusterHasData => {
-                FenceReason::Superseded
-            }
-        };
-        Some(Verdict::Fenced(fence_by(reason, by, Newer::Unknown, log)))
     }
 
     /// The report with which this member surveys `address`.
@@ -340,12 +274,11 @@ impl Survey {
             is_rolled_back: self.is_rolled_back(),
             is_unused: local.is_unused(),
             leads: log.leads,
-            has_leader: Some(log.has_leader && log.is_counted),
+            has_leader: log.has_leader && log.is_counted,
             is_starting: self.led_ms.is_none(),
             last: log.last,
             committed: log.committed,
             probe: log.probe,
-            addresses: self.addresses(log),
             members,
             directories: ids.filter_map(known).collect(),
             started: config.attributes.keys().copied().filter(has_run).collect(),
@@ -354,11 +287,4 @@ impl Survey {
             answers: self.clones.answers().clone(),
         }
     }
-}
-
-/// Builds a fence caused by peer `id`, for cases without a survey report from that peer.
-fn fence_by(reason: FenceReason, id: NodeId, newer: Newer, log: &LogView) -> Fence {
-    let reporter =
-        log.peers.get(&id).map(|address| Reporter { id, address: address.clone(), newer });
-    Fence { reason, contacts: Vec::new(), reporter }
 }

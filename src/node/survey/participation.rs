@@ -31,7 +31,7 @@ impl Survey {
         mutate!(FirstRoundSkipped => let has_asked = true);
         if self.verdict.is_some() {
             Participation::Stopped
-        } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.suspicion.is_some() {
+        } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || !self.suspicions.is_empty() {
             // Take no part until the first round of surveys has ended. Also wait while it is
             // unclear whether another cluster has replaced this one.
             Participation::Waiting

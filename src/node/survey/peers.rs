@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::raft::{EntryId, Index, NodeId, Term, is_quorum};
 use crate::testpoints::mutate;
 
-use super::legacy::Unsurveyed;
 use super::report::{LogView, Report};
 use super::{LISTEN_MS, SETTLE_MS};
 
@@ -39,7 +38,6 @@ const UNREACHED: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     reports: BTreeMap<String, Report>,
-    pub(super) unsurveyed: Unsurveyed,
     /// The members that joined after the end of the local log, each with the time and the report of
     /// its last survey request.
     newcomers: BTreeMap<NodeId, (u64, Report)>,
@@ -60,7 +58,6 @@ impl Peers {
     /// Forgets the last answer from `address`.
     pub(super) fn forget(&mut self, address: &str) {
         self.reports.remove(address);
-        self.unsurveyed.addresses.remove(address);
     }
 
     pub(super) fn forget_reports(&mut self) {
@@ -69,9 +66,7 @@ impl Peers {
 
     pub(super) fn retain(&mut self, log: &LogView, now_ms: u64) {
         self.newcomers.retain(|_, (called_ms, _)| now_ms <= *called_ms + SETTLE_MS);
-        let is_dialled = |address: &String| log.peers.values().any(|known| known == address);
-        self.reports.retain(|address, _| is_dialled(address));
-        self.unsurveyed.addresses.retain(is_dialled);
+        self.reports.retain(|address, _| log.peers.values().any(|known| known == address));
     }
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Report> {
@@ -86,10 +81,6 @@ impl Peers {
         self.reports.values().map(|report| report.id).collect()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.reports.is_empty() && self.unsurveyed.is_empty()
-    }
-
     fn voters(&self, log: &LogView) -> impl Iterator<Item = &Report> {
         self.reports.values().filter(|peer| log.config.is_voter(peer.id))
     }
@@ -98,10 +89,9 @@ impl Peers {
     fn candidates(&self, log: &LogView) -> impl Iterator<Item = &Report> {
         let is_learner = |peer: &&Report| {
             mutate!(LearnerLogIgnored => return false);
-            log.config.learners.contains(&peer.id) && peer.may_campaign_as_learner()
+            log.config.learners.contains(&peer.id)
         };
-        let newcomers = self.newcomers.values().map(|(_, report)| report);
-        self.voters(log).chain(self.reports.values().filter(is_learner)).chain(newcomers)
+        self.voters(log).chain(self.reports.values().filter(is_learner))
     }
 
     /// The members that are missing from the local configuration and have a newer log. Empty if a
@@ -140,7 +130,7 @@ impl Peers {
 
     /// Whether no answering peer has had a leader since its start.
     pub(super) fn are_all_starting(&self) -> bool {
-        self.unsurveyed.is_empty() && self.reports.values().all(|peer| peer.is_starting)
+        self.reports.values().all(|peer| peer.is_starting)
     }
 
     /// The minimum last log entry that a candidate needs to get this member's vote. It applies
@@ -154,7 +144,9 @@ impl Peers {
         let end = |peer: &Report| {
             if insists && !log.config.is_replica(peer.id) { peer.last } else { peer.committed }
         };
-        self.candidates(log).map(end).max().unwrap_or_default()
+        // A newcomer is a mere caller, so it must not hold up the election for ever.
+        let newcomers = self.newcomers.values().filter(|_| insists).map(|(_, report)| report);
+        self.candidates(log).chain(newcomers).map(end).max().unwrap_or_default()
     }
 
     /// Whether no peer has a leader, and the log of every answering voter ends before `end`.
@@ -170,7 +162,7 @@ impl Peers {
     }
 
     fn have_leader(&self) -> bool {
-        self.reports.values().any(|peer| peer.leads || peer.has_leader == Some(true))
+        self.reports.values().any(|peer| peer.leads || peer.has_leader)
     }
 
     /// Whether the cluster needs this member (`own`) for a quorum, although its disk was rolled
@@ -178,8 +170,7 @@ impl Peers {
     /// rebuilt first.
     pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
         let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
-        !is_quorum(&log.config, |id| counts(id) || self.unsurveyed.contains(log, id))
-            || self.newest_log_lacks_quorum_without(own, log)
+        !is_quorum(&log.config, counts) || self.newest_log_lacks_quorum_without(own, log)
     }
 
     /// Whether the peer with the newest log has other voters than this member's `log`, and reaches
@@ -208,9 +199,9 @@ impl Peers {
         mutate!(RebuiltWithoutQuorum => return true);
         let is_next = !self.reports.values().any(|peer| peer.is_rolled_back && peer.id < own);
         mutate!(RebuiltTogether => let is_next = true);
-        let follows = |id| self.get(id).is_some_and(Report::may_have_leader);
+        let follows = |id| self.get(id).is_some_and(|peer| peer.has_leader);
         is_next
             && !self.newest_log_lacks_quorum_without(own, log)
-            && is_quorum(&log.config, |id| follows(id) || self.unsurveyed.contains(log, id))
+            && is_quorum(&log.config, follows)
     }
 }

@@ -1,5 +1,5 @@
-//! Names what the sender of a report is to this member. [`response`](super::response) says what
-//! follows from each relation.
+//! Names what the sender of a report is to this member, by the content of the two reports.
+//! [`response`](super::response) says what follows from each relation.
 
 use crate::testpoints::mutate;
 
@@ -11,103 +11,162 @@ use super::{compare, succession};
 /// What the sender of a report is to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// The sender is starting, and belongs to no cluster yet.
-    Starting,
-    /// The sender runs as this member, on a copy of its directory.
-    Clone,
     /// The sender is a peer in this member's history.
     SameHistory,
-    /// The sender may share this member's history, but its report does not count.
-    Unconfirmed,
+    /// This member has no client data, and must get them from the sender's cluster.
+    OwnCluster,
+    /// The sender is a peer, and this member lacks entries that it has acknowledged to the sender.
+    Ahead,
     /// The sender's cluster has removed this member.
     FormerCluster,
-    /// This member has no client data, and belongs to the sender's cluster of another id.
-    OwnCluster,
+    /// This member runs on a copy of a directory. The sender is the original, reaches the original,
+    /// or serves the cluster that has removed the original.
+    Original,
+    /// The sender runs on a copy of this member's directory.
+    Copy,
+    /// The sender leads, and its log contradicts this member's committed entries.
+    ContradictingLeader,
+    /// This member leads, and its log contradicts the sender's committed entries.
+    ContradictedFollower,
     /// The sender has the original history, and this member's history began by accident.
     OlderHistory,
-    /// The sender's history has this cluster's id, and began by accident.
+    /// The sender's history began by accident.
     YoungerHistory,
-    /// The sender's cluster was forced from this member's cluster.
+    /// The sender's cluster was forced, and takes the place of this member's cluster.
     Successor,
-    /// This member's cluster was forced from the sender's cluster.
-    Predecessor,
-    /// Both clusters were forced from the same predecessor.
-    Sibling,
-    /// Most of this cluster's voters were restored into the sender's cluster.
+    /// Most of this cluster's voters were restored into the sender's cluster, which serves.
     Restored,
-    /// Like `Restored`, but onto other machines. The sender still answers at its listed address.
+    /// Like `Restored`, but onto other machines, and this member has had no leader since its start.
     RestoredElsewhere,
-    /// The sender belongs to any other cluster.
+    /// A force or a restore has split the two clusters, and the sender's does not prevail.
+    CommonPast,
+    /// The sender belongs to another cluster, and nothing shows a common past.
     Unrelated,
+    /// The reports show none of the above, usually because the sender is still starting.
+    Undetermined,
 }
 
-/// The relation that the two reports show, as far as the sender is a witness for this member.
-pub(super) fn relation(meeting: &Meeting, settings: &Settings) -> Relation {
+/// What earlier surveys have shown about this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Observations {
+    /// The sender keeps reaching another process at this member's address.
+    pub(super) is_shadowed: bool,
+    /// This member has had neither a leader nor an answer from any peer that it knows.
+    pub(super) is_stranded: bool,
+}
+
+pub(super) fn relation(meeting: &Meeting, settings: &Settings, observed: Observations) -> Relation {
     let Meeting { own, sender, .. } = *meeting;
-    let shown = if sender.is_inquiry() {
-        Relation::Starting
-    } else if is_clone(own, sender) {
-        Relation::Clone
-    } else if sender.cluster_id == own.cluster_id {
-        within_one_cluster_id(meeting, settings)
+    if awaits_restore(meeting) {
+        return Relation::OwnCluster;
+    }
+    if observed.is_shadowed {
+        return Relation::Original;
+    }
+    if is_clone(own, sender) {
+        // Of two processes with one directory, the process at the member's address continues.
+        return match meeting.is_at_listed_address() {
+            true if sender.has_left(own) => Relation::Successor,
+            true => Relation::Original,
+            false => Relation::Copy,
+        };
+    }
+    if meeting.is_disregarded(settings) {
+        return without_comparison(own, sender);
+    }
+    let shown = if sender.cluster_id == own.cluster_id {
+        within_one_cluster_id(meeting, settings, observed)
     } else {
         across_cluster_ids(own, sender, settings)
     };
-    let counts = match shown {
-        Relation::Starting | Relation::Clone => true,
-        _ if meeting.is_disregarded(settings) => false,
-        // An empty or a restored caller may be a drill with a copy of the members' settings.
-        Relation::OlderHistory if !sender.has_history() && meeting.asked.is_none() => false,
-        Relation::Restored if meeting.asked.is_none() => false,
-        // An empty sole initial member knows no peer, so a call is its only evidence.
-        Relation::FormerCluster if !own.has_history() && settings.initial.len() == 1 => true,
-        // A force keeps the founding time, which identifies the other side at any address. Example:
-        // member 1 is forced, and removes the lost members 2 and 3. They still stop if they return.
-        Relation::Successor | Relation::Sibling if own.was_founded_with(sender) => true,
-        _ => meeting.is_compared(settings),
-    };
-    match shown {
-        _ if counts => shown,
-        Relation::Restored if meeting.listed_address().is_some() && sender.id != own.id => {
-            Relation::RestoredElsewhere
-        }
-        _ => without_evidence(own, sender),
+    if meeting.is_compared(settings) {
+        shown
+    } else if shown == Relation::Restored && meeting.is_at_listed_address() && own.is_starting {
+        Relation::RestoredElsewhere
+    } else {
+        without_comparison(own, sender)
     }
 }
 
-fn without_evidence(own: &Report, sender: &Report) -> Relation {
-    if own.is_apart_from(sender) { Relation::Unrelated } else { Relation::Unconfirmed }
+fn without_comparison(own: &Report, sender: &Report) -> Relation {
+    if sender.is_inquiry() || !own.is_apart_from(sender) {
+        Relation::Undetermined
+    } else if own.has_common_past_with(sender) {
+        Relation::CommonPast
+    } else {
+        Relation::Unrelated
+    }
 }
 
-fn within_one_cluster_id(meeting: &Meeting, settings: &Settings) -> Relation {
+/// Whether the sender is an initial member that waits to restore a backup, while this member of the
+/// same cluster family holds no client data.
+///
+/// Example: members 1 and 2 form an empty cluster between two steps of a restore. When member 3
+/// starts with `RAFT_RESTORE`, they are fenced.
+fn awaits_restore(meeting: &Meeting) -> bool {
+    let Meeting { own, sender, .. } = *meeting;
+    let is_restoring = sender.is_inquiry() && sender.names_backup;
+    is_restoring && began_empty(own, sender) && meeting.is_at_listed_address() && own.is_unused
+}
+
+fn within_one_cluster_id(
+    meeting: &Meeting,
+    settings: &Settings,
+    observed: Observations,
+) -> Relation {
     let Meeting { own, sender, .. } = *meeting;
     // A reported removal counts only from a listed peer. A sole initial member lists no peers.
-    let is_peer = meeting.is_listed() || settings.initial.len() == 1;
+    let is_peer = meeting.is_at_listed_address() || settings.initial.len() == 1;
     let is_own_history = own.is_unused || own.shares_a_directory(sender);
     if sender.removed.contains(&own.id) && is_peer && is_own_history {
         Relation::FormerCluster
     } else if compare::is_superseded(own, sender) {
         Relation::OlderHistory
-    } else if compare::is_superseded(sender, own) {
-        Relation::YoungerHistory
-    } else if own.is_apart_from(sender) || sender.superseded_by.is_some() {
-        without_evidence(own, sender)
+    } else if compare::is_superseded(sender, own) || sender.superseded_by.is_some() {
+        if sender.has_history() { Relation::YoungerHistory } else { Relation::Undetermined }
+    } else if own.is_apart_from(sender) {
+        Relation::Unrelated
+    } else if !own.has_history()
+        && sender.has_history()
+        && must_ask_again(meeting, settings, observed)
+    {
+        Relation::OwnCluster
+    } else if compare::logs_differ(own, sender) {
+        match (sender.leads, own.leads) {
+            (true, _) => Relation::ContradictingLeader,
+            (false, true) => Relation::ContradictedFollower,
+            (false, false) => Relation::Undetermined,
+        }
+    } else if compare::is_rolled_back(own, sender) {
+        Relation::Ahead
     } else {
         Relation::SameHistory
     }
 }
 
+/// Whether this empty member has to ask to rejoin in order to get the sender's data.
+fn must_ask_again(meeting: &Meeting, settings: &Settings, observed: Observations) -> bool {
+    let Meeting { own, sender, .. } = *meeting;
+    // If the sole initial member is empty while a peer has data, it has lost its disk.
+    if !settings.initial.is_empty() {
+        return settings.initial.len() == 1;
+    }
+    mutate!(StrandedWaits => return false);
+    // A joining member does not follow an unknown leader. Example: members 1 to 3 accept member 4.
+    // Before member 4 gets any data, they are replaced by members 5 to 7. When member 5 calls,
+    // member 4 asks to join again.
+    observed.is_stranded && !own.lists(sender.id) && sender.knows(own) && sender.has_leader
+}
+
 fn across_cluster_ids(own: &Report, sender: &Report, settings: &Settings) -> Relation {
-    if !own.targets.is_empty() && sender.is_unrecorded_successor_of(own) {
+    if sender.superseded_by.is_some() {
+        Relation::YoungerHistory
+    } else if succession::yields_to_force(own, sender) {
         Relation::Successor
-    } else if sender.superseded_by.is_some() {
-        Relation::Unrelated
-    } else if sender.has_left(own) {
-        Relation::Successor
-    } else if own.has_left(sender) {
-        Relation::Predecessor
-    } else if succession::are_siblings(own, sender) {
-        Relation::Sibling
+    } else if succession::is_forced_by_removed_member(own, sender) && sender.has_quorum() {
+        Relation::Original
+    } else if succession::are_split_by_force(own, sender) {
+        Relation::CommonPast
     } else if are_of_one_family(own, sender) {
         within_one_family(own, sender)
     } else if is_expected_by_another_family(own, sender, settings) {
@@ -124,23 +183,23 @@ fn within_one_family(own: &Report, sender: &Report) -> Relation {
     // Example: members 1 and 2 of a restored cluster lose their volumes while member 3 is down, and
     // form an empty cluster. They stop when member 3 returns.
     let is_accident = began_empty(own, sender) && (own.is_unused || is_later);
-    mutate!(AccidentStands if is_accident => return Relation::Unrelated);
+    mutate!(AccidentStands if is_accident => return Relation::CommonPast);
     // Example: members 1 and 2 are restored while member 3 is down. Member 3 stops when it returns.
     let is_replaced = !began_empty(sender, own)
         && own.founded_ms < sender.founded_ms
         && succession::is_majority_restored(own, sender);
     // Example: only member 1 starts from a backup, while members 2 and 3 serve. They rebuild it.
-    let is_expected = sender.has_quorum() && !sender.is_unused && sender.may_list(own.id);
+    let is_expected = !sender.is_unused && sender.lists(own.id);
     if is_accident || succession::is_repeated_restore(own, sender) {
         Relation::OlderHistory
-    } else if succession::is_repeated_restore(sender, own) {
-        Relation::Unrelated
+    } else if succession::is_repeated_restore(sender, own) || !sender.has_quorum() {
+        Relation::CommonPast
     } else if own.has_history() && is_replaced {
         Relation::Restored
     } else if !own.has_history() && is_expected {
         Relation::OwnCluster
     } else {
-        Relation::Unrelated
+        Relation::CommonPast
     }
 }
 

@@ -100,11 +100,11 @@ pub struct Report {
     pub ancestry: Ancestry,
     /// Whether the sender runs with `RAFT_RESTORE`.
     pub names_backup: bool,
-    /// The revision of the sender's store. Releases before 0.5.0 report zero.
+    /// The revision of the sender's store.
     pub revision: i64,
-    /// The voters in the sender's configuration. Releases before 0.5.0 list none.
+    /// The voters in the sender's configuration.
     pub voters: BTreeSet<NodeId>,
-    /// The peers that answer the sender's surveys. Releases before 0.5.0 list none.
+    /// The peers that answer the sender's surveys.
     pub reached: BTreeSet<NodeId>,
     /// The id of the sender's data directory.
     pub directory: DirectoryId,
@@ -121,8 +121,8 @@ pub struct Report {
     pub is_unused: bool,
     /// See [`LogView::leads`].
     pub leads: bool,
-    /// Whether the sender has a leader and counts for a quorum. `None` from earlier releases.
-    pub has_leader: Option<bool>,
+    /// Whether the sender has a leader and counts for a quorum.
+    pub has_leader: bool,
     /// Whether the sender has had no leader since its start.
     pub is_starting: bool,
     /// The last entry of the sender's log.
@@ -131,9 +131,7 @@ pub struct Report {
     pub committed: EntryId,
     /// See [`LogView::probe`].
     pub probe: Option<Probe>,
-    /// The addresses that the sender surveys.
-    pub addresses: BTreeSet<String>,
-    /// The members and their addresses, including the sender. Earlier releases list none.
+    /// The members and their addresses, including the sender.
     pub members: BTreeMap<NodeId, String>,
     /// The directory that the sender has recorded for each other member, including removed ones.
     pub directories: BTreeMap<NodeId, DirectoryId>,
@@ -188,12 +186,11 @@ impl Report {
             is_rolled_back: false,
             is_unused: true,
             leads: false,
-            has_leader: Some(false),
+            has_leader: false,
             is_starting: true,
             last: EntryId::default(),
             committed: EntryId::default(),
             probe: None,
-            addresses: BTreeSet::new(),
             members: BTreeMap::new(),
             directories: BTreeMap::new(),
             started: BTreeSet::new(),
@@ -242,6 +239,13 @@ impl Report {
         self.cluster_id != other.cluster_id || (have_histories && !self.shares_a_directory(other))
     }
 
+    /// Whether a restore or a force has split the two clusters: their ids differ, but they have the
+    /// same family or founding time.
+    pub(super) fn has_common_past_with(&self, other: &Self) -> bool {
+        let is_family = self.family.is_some() && self.family == other.family;
+        self.cluster_id != other.cluster_id && (is_family || self.was_founded_with(other))
+    }
+
     /// Whether an operator created this member's cluster by forcing a new cluster from the cluster
     /// of `other`.
     pub(super) fn has_left(&self, other: &Self) -> bool {
@@ -260,8 +264,13 @@ impl Report {
             (1..=ADDRESS_BYTES_MAX).contains(&address.len())
                 && address.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        let others = self.member_addresses().filter(|at| *at != own_address && is_word(at));
+        let others = self.members.values().filter(|at| *at != own_address && is_word(at));
         others.collect::<BTreeSet<_>>().into_iter().take(CONTACTS_MAX).cloned().collect()
+    }
+
+    /// Whether the sender's configuration has the member `id`.
+    pub(super) fn lists(&self, id: NodeId) -> bool {
+        self.members.contains_key(&id)
     }
 
     /// Whether the member `id` has ever run in the sender's cluster.
@@ -274,6 +283,6 @@ impl Report {
     /// Whether the sender's cluster has a leader. Only such a cluster can displace another.
     pub(crate) fn has_quorum(&self) -> bool {
         mutate!(MinorityDisplaces => return self.has_history());
-        self.has_leader == Some(true) || self.leads
+        self.has_leader || self.leads
     }
 }

@@ -18,45 +18,54 @@ const RIVALS_MAX: usize = 4;
 /// two of its surveys.
 const MEMORY_MS: u64 = SLOW_INTERVAL_MS + SETTLE_MS;
 
-/// When each rival (a member of a second serving cluster) was last seen, by its address.
+/// The rivals, by the id of their process.
 #[derive(Debug, Default)]
-pub(super) struct Rivals(BTreeMap<String, u64>);
+pub(super) struct Rivals(BTreeMap<u64, Rival>);
+
+#[derive(Debug)]
+struct Rival {
+    address: String,
+    met_ms: u64,
+}
 
 impl Rivals {
-    /// Records the sender as a rival if it serves another cluster that shares addresses, the family
-    /// or the founding time with this cluster. Returns false if they share only addresses.
-    pub(super) fn on_report(&mut self, meeting: &Meeting, now_ms: u64) -> bool {
+    /// Records the sender, which runs at `address`, as a rival if it serves another cluster that
+    /// shares addresses or a past with this cluster. Returns false if they share only addresses.
+    pub(super) fn on_report(&mut self, meeting: &Meeting, address: &str, now_ms: u64) -> bool {
         mutate!(RivalUnreported => return false);
-        let Meeting { own, sender, asked } = *meeting;
-        // A caller with a copy of this member's settings runs at an unknown address. Reporting the
-        // address that it claims would point the operator at this member.
-        if sender.is_inquiry() || (asked.is_none() && sender.address == own.address) {
+        let Meeting { own, sender, .. } = *meeting;
+        if sender.is_inquiry() {
             return false;
         }
+        self.0.remove(&sender.process);
+        self.forget(address);
         if !(own.is_apart_from(sender) && own.has_history() && sender.has_quorum()) {
-            self.forget(&sender.address);
             return false;
         }
-        let is_family = own.family.is_some() && own.family == sender.family;
-        let is_related =
-            own.cluster_id != sender.cluster_id && (is_family || own.was_founded_with(sender));
+        let is_related = own.has_common_past_with(sender);
         let is_listed = !own.targets.is_empty() || !sender.targets.is_empty();
-        let has_room = self.0.len() < RIVALS_MAX || self.0.contains_key(&sender.address);
-        if (is_related || is_listed) && has_room {
-            self.0.insert(sender.address.clone(), now_ms);
+        if is_related || is_listed {
+            self.record(sender.process, address, now_ms);
         }
         is_related
     }
 
+    pub(super) fn record(&mut self, process: u64, address: &str, now_ms: u64) {
+        self.forget(address);
+        if self.0.len() < RIVALS_MAX {
+            self.0.insert(process, Rival { address: address.to_owned(), met_ms: now_ms });
+        }
+    }
+
     pub(super) fn forget(&mut self, address: &str) {
-        self.0.remove(address);
+        self.0.retain(|_, rival| rival.address != address);
     }
 
     pub(super) fn expire(&mut self, now_ms: u64) {
-        self.0.retain(|_, met_ms| now_ms <= *met_ms + MEMORY_MS);
+        self.0.retain(|_, rival| now_ms <= rival.met_ms + MEMORY_MS);
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.0.keys().cloned().collect()
+        self.0.values().map(|rival| rival.address.clone()).collect()
     }
 }

@@ -55,6 +55,12 @@ impl Schedule {
         }
     }
 
+    /// Whether this member calls the address that `sender` advertises, and has not found the sender
+    /// there.
+    pub(super) fn is_absent(&self, sender: &Report) -> bool {
+        self.targets.get(&sender.address).is_some_and(|last| last.process != Some(sender.process))
+    }
+
     pub(super) fn on_connection(&mut self, peer: NodeId, is_open: bool) {
         mutate!(DisconnectionUnsurveyed if !is_open => return);
         let was_open = self.connected.remove(&peer);
@@ -141,7 +147,7 @@ impl Survey {
     /// change.
     pub(super) fn update_schedule(&mut self, local: &Local) {
         let Local { now_ms, log, .. } = local;
-        let is_settled = log.has_leader && self.rollback.is_none() && self.suspicion.is_none();
+        let is_settled = log.has_leader && self.rollback.is_none() && self.suspicions.is_empty();
         let own = is_settled.then(|| self.report(local).outline());
         let schedule = &mut self.schedule;
         let has_changed = !is_settled || own != schedule.own;

@@ -7,9 +7,48 @@ use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether both clusters were forced from the same predecessor.
-pub(super) fn are_siblings(first: &Report, second: &Report) -> bool {
-    fork(first, second).is_some()
+/// Whether one cluster was forced from the other, or both from the same predecessor.
+pub(super) fn are_split_by_force(first: &Report, second: &Report) -> bool {
+    first.has_left(second) || second.has_left(first) || fork(first, second).is_some()
+}
+
+/// Whether the cluster of `forced` was forced from the cluster of `member`, or from one of its
+/// predecessors. A force keeps the founding time, which identifies the history.
+///
+/// Example: member 1 is forced, and removes the lost members 2 and 3. They still stop if they
+/// return, and call member 1.
+pub(super) fn is_forced_from_the_history_of(forced: &Report, member: &Report) -> bool {
+    (forced.has_left(member) && forced.was_founded_with(member))
+        || forced.is_unrecorded_successor_of(member)
+        || fork(member, forced).is_some()
+}
+
+/// Whether `member` has to stop for the forced cluster of `reporter`.
+///
+/// A successor must run at the address of a member, because a forced copy of a volume looks the
+/// same. Example: a drill forces a copy of member 1 on another host. Members 2 and 3 continue.
+pub(super) fn yields_to_force(member: &Report, reporter: &Report) -> bool {
+    let is_elsewhere = member.targets.is_empty();
+    if reporter.has_left(member) {
+        let may_be_copy = is_elsewhere && member.has_history() && reporter.was_founded_with(member);
+        mutate!(ForcedCopyObeyed => let may_be_copy = false);
+        !may_be_copy && !is_forced_by_removed_member(reporter, member)
+    } else if member.has_left(reporter) {
+        false
+    } else {
+        (!is_elsewhere && reporter.is_unrecorded_successor_of(member))
+            || yields_to_sibling(member, reporter)
+    }
+}
+
+/// Whether the `old` cluster has removed the member that created the `forced` cluster. The forced
+/// cluster then counts as a copy.
+///
+/// Example: member 3 is removed, and its old volume is forced into a new cluster. Members 1 and 2
+/// continue, and member 3 stops if they have a leader.
+pub(super) fn is_forced_by_removed_member(forced: &Report, old: &Report) -> bool {
+    mutate!(RemovedCopyObeyed => return false);
+    forced.ancestry.force_from(old.cluster_id).is_some_and(|force| old.removed.contains(&force.by))
 }
 
 /// Finds the latest common ancestor from which both clusters were forced. Returns each side's
@@ -30,7 +69,7 @@ fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {
 ///   forced. If member 1 returns, it stops.
 /// - But if one member made both forces, the earlier wins. Example: an old volume of member 1
 ///   starts with the variable still set, and repeats the force. That second cluster stops.
-pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> bool {
+fn yields_to_sibling(member: &Report, reporter: &Report) -> bool {
     let Some([member_force, reporter_force]) = fork(member, reporter) else { return false };
     mutate!(SiblingsBothServe => return false);
     let is_repeat = member_force.by == reporter_force.by;

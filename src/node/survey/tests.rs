@@ -4,10 +4,14 @@
 use std::collections::BTreeMap;
 
 use crate::raft::{Configuration, DirectoryId, EntryId, Index, Term};
+use crate::storage::{FenceReason, Newer};
 
-use super::relation::relation;
-use super::response::{Response, response};
+use super::meeting::Meeting;
+use super::relation::{Observations, relation};
+use super::response::{self, Response};
 use super::*;
+
+const CALLED: ReportSource = ReportSource::Called { origin: "10.0.0.9:5001" };
 
 fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("positive")
@@ -30,6 +34,7 @@ fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local
     let members = (1..=3).map(|at| (id(at), address(at))).collect();
     let log = LogView {
         last,
+        peers: BTreeMap::clone(&members),
         members,
         config: config.clone(),
         committed_config: config,
@@ -63,7 +68,8 @@ fn reason_to_stop(own: &Report, sender: &Report) -> Option<FenceReason> {
     let own = Report { targets: [sender.id].into(), ..own.clone() };
     let meeting = Meeting { own: &own, sender, asked: Some(&sender.address) };
     let settings = survey(1, 100, [11, 12, 13]).0.settings;
-    match response(relation(&meeting, &settings), &meeting) {
+    let relation = relation(&meeting, &settings, Observations::default());
+    match response::to_witness(relation, own.is_unused) {
         Response::Stop(reason) => Some(reason),
         _ => None,
     }
@@ -97,9 +103,8 @@ fn cluster_imported_from_etcd_ignores_a_member_left_from_an_earlier_import() {
     {
         let (mut new, local) = survey(1, 200, [21, 22, 0]);
         new.settings.imported = Some(EntryId { term: Term(1), index: Index(imported_index) });
-        let (targets, has_leader) = ([id(1)].into(), Some(has_leader));
-        let old = Report { targets, has_leader, ..report(3, 100, [11, 12, 13]) };
-        new.on_report(&local, ReportSource::Called, &old);
+        let old = Report { has_leader, ..report(3, 100, [11, 12, 13]) };
+        new.on_report(&local, ReportSource::Asked("node3:5001"), &old);
         assert_eq!(new.verdict().is_some(), is_stopped, "{imported_index} {has_leader:?}");
     }
 }
@@ -119,7 +124,7 @@ fn old_cluster_stops_once_the_restored_cluster_has_a_quorum() {
     let old = report(3, 100, [11, 12, 13]);
     let restored = Report { cluster_id: 8, ..report(1, 200, [21, 22, 0]) };
     assert_eq!(stops(&old, &restored), [None; 2]);
-    let restored = Report { has_leader: Some(true), ..restored };
+    let restored = Report { has_leader: true, ..restored };
     assert_eq!(stops(&old, &restored), [Some(FenceReason::Replaced), None]);
     assert_eq!(stops(&old, &Report { family: Some(9), ..restored }), [None; 2], "another token");
 }
@@ -127,13 +132,18 @@ fn old_cluster_stops_once_the_restored_cluster_has_a_quorum() {
 #[test]
 fn survey_compares_histories_only_when_the_member_addresses_match() {
     let (old, new) = (report(3, 100, [11, 12, 13]), report(1, 200, [21, 22, 0]));
-    let calls = |target| Report { targets: [id(target)].into(), ..old.clone() };
-    assert!(meeting::are_compared(&calls(1), &new));
-    assert!(!meeting::are_compared(&calls(2), &new), "another member is expected there");
-    assert!(!meeting::are_compared(&calls(1), &Report { is_initial_member: false, ..new.clone() }));
+    let new = Report { members: [(id(2), "node2:5001".to_owned())].into(), ..new };
+    let settings = survey(3, 100, [11, 12, 13]).0.settings;
+    let is_compared = |expected, sender: &Report| {
+        let own = &Report { targets: [id(expected)].into(), ..old.clone() };
+        Meeting { own, sender, asked: Some("node1:5001") }.is_compared(&settings)
+    };
+    assert!(is_compared(1, &new));
+    assert!(!is_compared(2, &new), "another member is expected there");
+    assert!(!is_compared(1, &Report { is_initial_member: false, ..new.clone() }));
     let mut elsewhere = new;
     elsewhere.members.insert(id(2), "elsewhere:5001".to_owned());
-    assert!(!meeting::are_compared(&calls(1), &elsewhere), "member 2's addresses differ");
+    assert!(!is_compared(1, &elsewhere), "member 2's addresses differ");
 }
 
 #[test]
@@ -203,14 +213,14 @@ fn exactly_one_cluster_stops_when_two_members_each_force_a_new_cluster() {
 }
 
 #[test]
-fn member_stops_when_a_peer_reports_the_same_founding_time_but_another_cluster_id() {
-    for (founded_ms, is_left) in [(100, true), (50, false)] {
-        let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
-        local.log.peers = local.log.members.clone();
+fn peer_with_another_cluster_id_counts_as_forced_only_if_it_has_the_same_founding_time() {
+    for (founded_ms, reason) in [(100, FenceReason::ClusterLeft), (50, FenceReason::Superseded)] {
+        let (mut survey, local) = survey(2, 100, [11, 12, 13]);
         let rebuilt = Report { cluster_id: 8, ..report(1, founded_ms, [21, 0, 0]) };
         let rebuilt = Report { is_initial_member: false, ..rebuilt };
         survey.on_report(&local, ReportSource::Asked("node1:5001"), &rebuilt);
-        assert_eq!(survey.verdict().is_some(), is_left);
+        let Some(Verdict::Fenced(fence)) = survey.verdict() else { panic!("the member goes on") };
+        assert_eq!(fence.reason, reason);
     }
 }
 
@@ -274,7 +284,7 @@ fn founding_time_of_a_member_with_data_wins_over_that_of_an_empty_member() {
         (member_with_data(), vec![call_with_data(200)], 100),
     ] {
         for call in &calls {
-            survey.on_report(&local, ReportSource::Called, call);
+            survey.on_report(&local, ReportSource::Asked("node2:5001"), call);
         }
         assert_eq!(survey.report(&local).founded_ms, expected_ms, "{calls:?}");
     }
@@ -286,12 +296,12 @@ fn empty_member_follows_only_after_it_has_stored_the_lineage_of_a_peer_that_know
     local.now_ms = SETTLE_MS;
     let mut unmet = call_with_data(50);
     unmet.directories.remove(&id(1));
-    survey.on_report(&local, ReportSource::Called, &unmet);
+    survey.on_report(&local, CALLED, &unmet);
     assert_eq!(survey.unstored_lineage(), None);
     assert_eq!(survey.participation(&local), Participation::AwaitingLineage { may_vote: false });
 
     let rebuilt = Report { directory: DirectoryId::new(1, 22).digest(), ..call_with_data(50) };
-    survey.on_report(&local, ReportSource::Called, &rebuilt);
+    survey.on_report(&local, CALLED, &rebuilt);
     assert_eq!(survey.participation(&local), Participation::AwaitingLineage { may_vote: false });
     survey.on_lineage_stored(survey.unstored_lineage().expect("a new lineage").clone());
     assert_eq!(survey.participation(&local), Participation::Following);
@@ -301,7 +311,7 @@ fn empty_member_follows_only_after_it_has_stored_the_lineage_of_a_peer_that_know
 fn member_with_data_keeps_serving_while_its_lineage_is_not_stored() {
     let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
     local.now_ms = SETTLE_MS;
-    survey.on_report(&local, ReportSource::Called, &call_with_data(50));
+    survey.on_report(&local, ReportSource::Asked("node2:5001"), &call_with_data(50));
     assert!(survey.unstored_lineage().is_some());
     assert_eq!(survey.participation(&local), Participation::Full);
 }
@@ -374,11 +384,8 @@ fn restoring_process_stops_an_unused_cluster_only_from_its_listed_address() {
     let waiting = Report { family: Some(7), names_backup: true, ..inquiry };
     let restored = Report { cluster_id: 8, ..call_without_data(200) };
     for sender in [waiting, restored] {
-        for (from, is_stopped) in
-            [(ReportSource::Called, false), (ReportSource::Asked("node2:5001"), true)]
-        {
+        for (from, is_stopped) in [(CALLED, false), (ReportSource::Asked("node2:5001"), true)] {
             let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
-            local.log.peers = local.log.members.clone();
             (local.log.is_applied, local.is_store_unused) = (true, true);
             survey.on_report(&local, from, &sender);
             assert_eq!(survey.verdict().is_some(), is_stopped, "{from:?} {sender:?}");
@@ -394,23 +401,29 @@ fn restored_cluster_stops_a_member_with_data_only_from_a_listed_address() {
         targets: [id(1)].into(),
         ..report(2, 200, [0, 22, 23])
     };
-    for (from, is_stopped) in
-        [(ReportSource::Called, false), (ReportSource::Asked("node2:5001"), true)]
-    {
-        let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
-        local.log.peers = local.log.members.clone();
+    for (from, is_stopped) in [(CALLED, false), (ReportSource::Asked("node2:5001"), true)] {
+        let (mut survey, local) = survey(1, 100, [11, 12, 13]);
         survey.on_report(&local, from, &restored);
         assert_eq!(survey.verdict().is_some(), is_stopped, "{from:?}");
     }
 }
 
 #[test]
-fn second_cluster_is_reported_unless_its_caller_claims_this_members_address() {
-    for (sender_id, rivals) in [(1, &[][..]), (2, &["node2:5001"])] {
+fn second_cluster_is_reported_where_it_runs() {
+    for (advertised, answers_there, expected) in [
+        ("node2:5001", true, "node2:5001"),
+        ("node2:5001", false, "10.0.0.9:5001"),
+        ("node1:5001", false, "10.0.0.9:5001"),
+        ("new:5001", false, "new:5001"),
+    ] {
         let (mut survey, local) = survey(1, 100, [11, 12, 13]);
-        let sender = report(sender_id, 200, [21, 22, 0]);
-        let sender = Report { cluster_id: 8, process: 9, leads: true, ..sender };
-        survey.on_report(&local, ReportSource::Called, &sender);
-        assert_eq!(survey.rivals(), rivals);
+        survey.begin_due(&local.log, 0);
+        let (address, sender) = (advertised.to_owned(), report(2, 200, [0, 22, 0]));
+        let sender = Report { cluster_id: 8, process: 9, leads: true, address, ..sender };
+        if answers_there {
+            survey.on_report(&local, ReportSource::Asked(advertised), &sender);
+        }
+        survey.on_report(&local, CALLED, &sender);
+        assert_eq!(survey.rivals(), [expected]);
     }
 }

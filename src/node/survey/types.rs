@@ -102,7 +102,10 @@ pub enum ReportSource<'a> {
     /// The report is the response to this member's survey of the given address.
     Asked(&'a str),
     /// The report came in a survey request that the sender made to this member.
-    Called,
+    Called {
+        /// The host from which the request came, with the port that the sender advertises.
+        origin: &'a str,
+    },
 }
 
 /// The extent to which a member takes part in Raft.
@@ -148,10 +151,9 @@ pub enum Finding {
     Rival,
     /// The sender runs on a copy of this member's directory.
     Clone,
-    /// The sender's cluster was forced from this one. It runs at no member's address, so it may
-    /// come from a copied volume.
-    Forced,
-    /// The sender's directory differs from the one that this member's history records for it.
+    /// The sender's report would stop this member, but the sender is no witness.
+    Unconfirmed,
+    /// The sender's history began by accident, after this member's.
     OtherHistory,
     /// The sender has a new data directory. That is harmless, because this member has no data yet.
     /// The caller has to forget the sender's old directory id.

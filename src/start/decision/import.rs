@@ -212,7 +212,7 @@ impl Rules<'_> {
 fn supersedes(report: &Report, copy: &EtcdCopy) -> bool {
     let committed = Position { term: report.committed.term.0, index: report.committed.index.0 };
     let has_all = report.cluster_id != copy.offer.cluster_id || committed >= copy.offer.last;
-    report.has_leader == Some(true) && has_all
+    report.has_leader && has_all
 }
 
 /// Whether the sender of `report`, if it were reverted to etcd, would be in the same etcd

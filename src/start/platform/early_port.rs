@@ -43,7 +43,7 @@ struct Surveys {
 }
 
 impl Surveys {
-    fn answer(&mut self, (caller, reply): Call) {
+    fn answer(&mut self, Call { report: caller, reply, .. }: Call) {
         if let Some(report) = self.shown.answer(&caller) {
             drop(reply.send(report));
         }

@@ -120,7 +120,7 @@ impl Answer {
         if !report.has_history() {
             return Self::Empty;
         }
-        if report.has_leader != Some(true) || report.members.is_empty() {
+        if !report.has_leader {
             return Self::Leaderless;
         }
         let members = report.members.iter();

@@ -84,15 +84,6 @@ pub fn initial_members_agree_on_the_lineage_before_they_have_data() -> Result<()
     })
 }
 
-/// Release 0.1.0 answers no survey, so a new member cannot learn a lineage from it.
-pub fn member_joins_peers_that_answer_no_survey() -> Result<(), Failed> {
-    with_seeds(SEEDS, |seed| {
-        let mut world = World::formed(seed, 3)?;
-        world.answers_surveys = false;
-        world.grow(&mut vec![0, 1, 2]).map(drop)
-    })
-}
-
 /// Only the new member can tell an old copy of host 0's volume that its cluster was already forced.
 pub fn second_force_is_refused_after_a_new_member_crashed_while_joining() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {

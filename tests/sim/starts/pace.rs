@@ -10,7 +10,7 @@
 //! rarely.
 
 use libtest_mimic::Failed;
-use raft_node::node::survey::{LogView, SURVEY_INTERVAL_MS};
+use raft_node::node::survey::{LogView, Report, SURVEY_INTERVAL_MS};
 
 use super::machine::process::{LATEST, Occupant, Surveyed, TICK_MS};
 use super::random::{assert_recovers, with_seeds};
@@ -23,8 +23,8 @@ impl World {
     fn occupant(&self, from: usize, address: &str) -> Option<Occupant> {
         let process = self.process(self.reach(from, address)?);
         let report = process.survey.report(&process.local(LATEST, self.now));
-        let has_leader = report.has_leader == Some(true);
-        Some(Occupant { process: report.process, has_leader, reached: report.reached })
+        let Report { process, has_leader, reached, .. } = report;
+        Some(Occupant { process, has_leader, reached })
     }
 
     pub(super) fn record_survey(&mut self, at: usize, address: String) {

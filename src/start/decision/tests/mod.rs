@@ -494,13 +494,12 @@ fn import_proceeds_only_when_all_voters_have_compatible_etcd_data() {
     // The report of a member that has a leader, or has not noticed yet that its leader is gone.
     let running = |known: NodeId, index| {
         let last = EntryId { term: Term(2), index: Index(index) };
-        let (started, has_leader) = ([known].into(), Some(true));
         Box::new(Report {
             cluster_id: 7,
             last,
             committed: last,
-            started,
-            has_leader,
+            started: [known].into(),
+            has_leader: true,
             ..emptied.clone()
         })
     };
