@@ -147,6 +147,57 @@ fn survey_compares_histories_only_when_the_member_addresses_match() {
 }
 
 #[test]
+fn older_history_stops_a_member_only_if_it_is_a_witness() {
+    let (listed, configured) =
+        (ReportSource::Asked("node3:5001"), ReportSource::Asked("join:5001"));
+    for (has_data, has_met, from, is_stopped, case) in [
+        (true, true, listed, true, "an answer at the member's address"),
+        (true, true, CALLED, false, "a call"),
+        (true, false, CALLED, false, "the call of an unknown member"),
+        (true, true, configured, false, "a known member answers away from its address"),
+        (true, false, configured, true, "an unknown member answers at an address of the settings"),
+        (false, true, CALLED, false, "a new cluster gets a call under the id of its own member"),
+        (false, false, CALLED, true, "a new cluster gets the call of an unknown member"),
+    ] {
+        let (mut survey, mut local) = survey(1, 200, [21, 22, if has_met { 23 } else { 0 }]);
+        (local.log.is_applied, local.is_store_unused) = (true, !has_data);
+        let old = Report { targets: [id(1)].into(), ..report(3, 100, [11, 12, 13]) };
+        let finding = survey.on_report(&local, from, &old);
+        assert_eq!(survey.verdict().is_some(), is_stopped, "{case}");
+        assert_eq!(finding, (!is_stopped).then_some(Finding::Unconfirmed), "{case}");
+        assert_eq!(survey.claimants().len(), usize::from(!is_stopped), "{case}");
+    }
+}
+
+#[test]
+fn each_suspected_cluster_has_its_own_wait() {
+    for (second_cluster_id, stop_ms) in [(8, 5000), (9, 9000)] {
+        let (mut survey, mut local) = survey(1, 100, [11, 12, 13]);
+        let mut restored = Report { leads: true, ..report(2, 200, [0, 22, 23]) };
+        restored.members.insert(id(3), "elsewhere:5001".to_owned());
+        while survey.verdict().is_none() && local.now_ms <= 20_000 {
+            restored.cluster_id = if local.now_ms < 4000 { 8 } else { second_cluster_id };
+            survey.on_report(&local, ReportSource::Asked("node2:5001"), &restored);
+            survey.check(&local);
+            local.now_ms += 1000;
+        }
+        assert_eq!(local.now_ms - 1000, stop_ms);
+    }
+}
+
+#[test]
+fn unlisted_caller_with_a_newer_log_holds_up_the_election_for_ten_seconds_at_most() {
+    let last = EntryId { term: Term(1), index: Index(50) };
+    let newcomer = Report { id: id(4), last, committed: last, ..call_with_data(100) };
+    for (now_ms, floor) in [(9999, last), (10_000, EntryId::default())] {
+        let (mut survey, local) = survey(1, 100, [11, 12, 13]);
+        let local = Local { now_ms, ..local };
+        survey.on_report(&local, CALLED, &newcomer);
+        assert_eq!(survey.floor(&local), floor);
+    }
+}
+
+#[test]
 fn old_member_has_the_newer_data_when_a_forced_new_cluster_lacks_its_entries() {
     let left = report(3, 100, [11, 12, 13]);
     for (index, newer) in [(9, Newer::Here), (10, Newer::There)] {

@@ -7,10 +7,10 @@ use std::fs;
 use harness::link::Net;
 use harness::steps::console::doctor_says;
 use harness::steps::disks::is_voter_again;
-use harness::{Cluster, Options, free_port};
+use harness::{Cluster, Options, TIMEOUT, free_port};
 use tempfile::TempDir;
 
-use super::histories::{backup, empty, write};
+use super::histories::{backup, copy, empty, write};
 
 const NOT_REACHED: &str = "has not reached this process";
 const HEALTHY: &str = "sees nothing that needs attention";
@@ -51,15 +51,80 @@ async fn restore_drill_with_copied_settings_is_refused_while_the_member_restarts
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_drill_joins_no_cluster_that_began_without_its_backup() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    write(&cluster, 1, "before").await;
+    let file = backup(&cluster).await;
+    cluster.join(2, &[1], &[("RAFT_RESTORE", &file)]);
+    assert_eq!(cluster.member(2).exit(TIMEOUT).await.code(), Some(78));
+    cluster.member(2).logged("did not begin with the backup in RAFT_RESTORE").await;
+
+    cluster.kill(1);
+    empty(&mut cluster, 1);
+    cluster.member(1).set("RAFT_RESTORE", &file);
+    cluster.restart(1);
+    cluster.settled_among(&[1]).await;
+    cluster.restart(2);
+    cluster.voters(&[1, 2], 1).await;
+}
+
+/// The old machine has member 1's settings and its directory from a first installation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machine_of_an_earlier_installation_stops_nobody_and_takes_no_place() {
+    let (options, folder) = with_secret();
+    let mut cluster = Cluster::start(options).await;
+    write(&cluster, 1, "trial").await;
+    let mut old = cluster.member(1).with_copied_settings(folder.path());
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    copy(&cluster.member(1).data_dir, &old.data_dir);
+    cluster.ids().into_iter().for_each(|id| empty(&mut cluster, id));
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.settled().await;
+    write(&cluster, 2, "production").await;
+
+    old.start();
+    for id in [2, 3] {
+        cluster.member(id).logged("has not found that process at a member's address").await;
+    }
+    doctor_says(cluster.member(1), 1, "node3 hears from such a process at 127.0.0.1").await;
+    cluster.kill(2);
+    empty(&mut cluster, 2);
+    cluster.restart(2);
+    is_voter_again(&mut cluster, 2).await;
+    cluster.stop(3).await;
+    write(&cluster, 2, "later").await;
+}
+
+/// Member 3 no longer listens at its listed address, as if a firewall blocked its peer port.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuilt_member_forms_a_quorum_with_a_peer_that_can_only_dial() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    write(&cluster, 3, "before").await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    cluster.stop(3).await;
+    let listed = cluster.member(3).peer_addr.clone();
+    cluster.member(3).set("RAFT_PEER_LISTEN", &format!("127.0.0.1:{}", free_port()));
+    cluster.restart(3);
+    cluster.settled().await;
+    cluster.kill(2);
+    empty(&mut cluster, 2);
+    cluster.restart(2);
+    is_voter_again(&mut cluster, 2).await;
+    doctor_says(cluster.member(1), 1, &format!("node2 cannot dial node3 at {listed}")).await;
+    cluster.stop(1).await;
+    write(&cluster, 2, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_of_a_member_that_has_not_started_yet_is_not_accepted() {
     let (options, folder) = with_secret();
     let mut cluster = Cluster::prepare(options.formed_by_a_majority()).await;
-    let mut copy = cluster.member(3).with_copied_settings(folder.path());
-    copy.start();
+    let mut copied = cluster.member(3).with_copied_settings(folder.path());
+    copied.start();
     cluster.restart(1);
     cluster.restart(2);
     cluster.settled_among(&[1, 2]).await;
-    copy.logged("check that this member's RAFT_PEER_LISTEN covers").await;
+    copied.logged("check that this member's RAFT_PEER_LISTEN covers").await;
     cluster.restart(3);
     cluster.settled().await;
     assert!(!cluster.member(3).log().contains("accept it again"), "member 3 needed a rebuild");
@@ -74,9 +139,9 @@ async fn copy_of_a_joined_voter_or_replica_is_refused() {
     cluster.join_replica(5, &[]).await;
     for id in [4, 5] {
         cluster.kill(id);
-        let mut copy = cluster.member(id).with_copied_settings(folder.path());
-        copy.start();
-        copy.logged(NOT_REACHED).await;
+        let mut copied = cluster.member(id).with_copied_settings(folder.path());
+        copied.start();
+        copied.logged(NOT_REACHED).await;
     }
 }
 

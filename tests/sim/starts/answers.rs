@@ -2,7 +2,7 @@
 
 use raft_node::net::address::HostPort;
 use raft_node::node::Event;
-use raft_node::node::survey::{Application, Occupant, Report, ReportSource};
+use raft_node::node::survey::{Application, Occupant, Report};
 use raft_node::proto::raft::{Address, JoinReply, JoinRequest};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
 use raft_node::start::join::Why;
@@ -87,15 +87,15 @@ impl World {
         match question {
             Question::Pods { .. } => {
                 self.hear(at, to);
-                Some(Answer::Report(Box::new(self.receive(to, at, ReportSource::Called, &inquiry))))
+                Some(Answer::Report(Box::new(self.receive_call(to, at, &inquiry))))
             }
             Question::Copies { own, .. } => {
-                let report = self.receive(to, at, ReportSource::Called, &inquiry);
+                let report = self.receive_call(to, at, &inquiry);
                 if let Some(outcome) = self.process(to).role.imported.clone() {
                     return Some(Answer::Imported(outcome, Some(Box::new(report))));
                 }
                 if let Some(call) = own.call(address, &report) {
-                    self.receive(to, at, ReportSource::Called, &call);
+                    self.receive_call(to, at, &call);
                 }
                 Some(Answer::Report(Box::new(report)))
             }
@@ -110,7 +110,7 @@ impl World {
             }
             Question::Etcd(_) => None,
             Question::Reports { inquiry, .. } => {
-                Some(Answer::Report(Box::new(self.receive(to, at, ReportSource::Called, inquiry))))
+                Some(Answer::Report(Box::new(self.receive_call(to, at, inquiry))))
             }
         }
     }

@@ -22,40 +22,27 @@ type Scenario = fn(&mut World) -> Result<Sides, Failed>;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// The first two cells of each row, and its scenarios.
+/// The beginning of each row, who stops there, and the scenarios. Their first side is who stops.
 const ROWS: &[(&str, &str, &[Scenario])] = &[
-    ("an empty directory", "its cluster", &[emptied]),
-    ("a rolled-back directory", "its leader", &[rolled_back]),
-    ("committed writes", "a leader without those writes", &[contradicted]),
+    ("A member starts with an empty directory", "that member", &[emptied]),
+    ("A member starts from an old snapshot", "that member", &[rolled_back]),
+    ("A rollback has led to a leader", "a member that has those writes", &[contradicted]),
+    ("A copy of a member's directory", "the copy", &[cloned, cloned_and_forced]),
+    ("Emptied members have formed", "the new cluster", &[two_histories]),
+    ("Emptied members have restored", "the second restore", &[restored_twice]),
+    ("A survivor was forced, and", "the members that return", &[forced]),
+    ("Two survivors were forced, one", "the earlier cluster", &[forced_twice]),
+    ("Two survivors were forced, and", "the later cluster", &[forced_beside_grown_force]),
+    ("Most machines were restored", "the old machine", &[restored_in_place]),
+    ("A backup was restored on one old machine", "the old machines", &[booted_beside_restore]),
     (
-        "a copy of a directory, forced or not",
-        "the original's cluster",
-        &[cloned, cloned_and_forced],
-    ),
-    ("a cluster that emptied members formed", "the older cluster", &[two_histories]),
-    (
-        "a second restore of a backup",
-        "the first restore, with more writes and `RAFT_RESTORE` still set",
-        &[restored_twice],
-    ),
-    ("a cluster from before a force", "the forced cluster", &[forced]),
-    (
-        "a forced cluster",
-        "a later force of the same cluster; but several voters beat one",
-        &[forced_twice, forced_beside_grown_force],
-    ),
-    ("a cluster from before a restore", "most of its machines, restored", &[restored_in_place]),
-    (
-        "such a cluster, restarted as a whole and still without a leader",
-        "a restore with the same ids, on one of its machines and on new ones",
-        &[booted_beside_restore],
-    ),
-    (
-        "such a cluster otherwise",
-        "a restored cluster",
+        "A restored cluster meets",
+        "nobody",
         &[serving_beside_restore, booted_beside_other_ids, restored_minority],
     ),
-    ("any cluster", "an unrelated cluster", &[unrelated]),
+    ("A survivor was forced on a machine", "nobody", &[forced_elsewhere]),
+    ("A machine of an earlier installation", "nobody", &[old_machine]),
+    ("A mistyped or reused address", "nobody", &[unrelated]),
 ];
 
 pub fn members_stop_as_the_table_in_the_manual_says() -> Result<(), Failed> {
@@ -68,8 +55,9 @@ pub fn members_stop_as_the_table_in_the_manual_says() -> Result<(), Failed> {
         .map(|line| line.trim_matches('|').split('|').map(str::trim).collect())
         .collect();
     ensure(rows.len() == ROWS.len(), "the table and the test differ in their rows")?;
-    for (cells, (first, second, scenarios)) in rows.iter().zip(ROWS) {
-        ensure(cells[..2] == [*first, *second], &format!("no scenario for {cells:?}"))?;
+    for (cells, (beginning, who, scenarios)) in rows.iter().zip(ROWS) {
+        let is_known = cells[0].starts_with(beginning) && cells[1] == *who;
+        ensure(is_known, &format!("no scenario for {cells:?}"))?;
         for (seed, scenario) in (0..).zip(*scenarios) {
             let mut world = World::formed(seed, 3)?;
             let sides = scenario(&mut world)?;
@@ -81,14 +69,14 @@ pub fn members_stop_as_the_table_in_the_manual_says() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The cell "who stops", from the fences of the whole scenario.
+/// The cell with the reason, from the fences of the whole scenario.
 fn who_stopped(world: &World, Sides { first, second }: &Sides) -> String {
     let stops = || world.stops.iter().filter(|(at, _)| first.contains(at) || second.contains(at));
     let hosts: BTreeSet<usize> = stops().map(|(at, _)| *at).collect();
     let reasons: BTreeSet<&str> = stops().map(|(_, reason)| reason.as_str()).collect();
     match Vec::from_iter(reasons)[..] {
-        [] => "nobody".to_owned(),
-        [reason] if hosts == first.iter().copied().collect() => format!("the first: `{reason}`"),
+        [] => "none".to_owned(),
+        [reason] if hosts == first.iter().copied().collect() => format!("`{reason}`"),
         _ => format!("{:?}", world.stops),
     }
 }
@@ -163,6 +151,20 @@ fn forced(world: &mut World) -> Result<Sides, Failed> {
     world.start(1);
     world.start(2);
     sides(&[1, 2], &[0])
+}
+
+fn forced_elsewhere(world: &mut World) -> Result<Sides, Failed> {
+    kill_all(world);
+    let moved = world.clone_host(0);
+    world.force(moved);
+    world.start(1);
+    world.start(2);
+    sides(&[1, 2], &[moved])
+}
+
+fn old_machine(world: &mut World) -> Result<Sides, Failed> {
+    let trial = world.earlier_trial(&ALL).ok_or("the trial has formed no cluster")?;
+    sides(&ALL, &[world.boot_old_machine(&trial, 0)])
 }
 
 /// Forces host 0, and later host 1 while it is cut off. Returns the hosts of the earlier cluster.

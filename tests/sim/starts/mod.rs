@@ -5,8 +5,8 @@
 //! on each [`machine`]. It lets histories diverge, and checks the outcome when their members meet.
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one scenario
-//! for each rule, and [`meetings`] for each row of the manual's table.
-//! [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
+//! for each rule, and [`meetings`] for each row of the manual's table. [`witnesses`] tries
+//! forged reports and old machines. [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
 //! covers the lifecycle of a `StatefulSet`. The simulated [`operator`] mixes all of these at
 //! random, with [`etcd`] on the same volumes, and then follows the remedies in the members' error
 //! messages. It follows the numbered steps for a lost majority, volume snapshots, a restore, a
@@ -39,6 +39,7 @@ pub mod snapshots;
 mod splits;
 mod store;
 mod two_clusters;
+pub mod witnesses;
 mod world;
 
 use libtest_mimic::{Failed, Trial};
@@ -101,7 +102,6 @@ const SHORT: &[NamedTest] = &trials![
     lineage::rebuilt_member_stores_the_lineage_before_it_has_data,
     lineage::late_initial_member_stores_the_lineage_before_it_has_data,
     lineage::initial_members_agree_on_the_lineage_before_they_have_data,
-    lineage::member_joins_peers_that_answer_no_survey,
     lineage::second_force_is_refused_after_a_new_member_crashed_while_joining,
     pace::members_of_a_stable_cluster_poll_each_peer_twice_in_ten_seconds,
     pace::members_detect_faults_even_at_the_long_peer_polling_interval,
@@ -117,6 +117,10 @@ const SHORT: &[NamedTest] = &trials![
     declared_size::removed_pod_rejoins_when_the_scale_down_is_undone,
     random::damage_to_a_minority_of_data_directories_loses_no_write,
     random::diverged_histories_never_both_serve_after_contact,
+    witnesses::no_report_of_a_caller_stops_a_member_with_data,
+    witnesses::no_directory_at_an_unlisted_address_stops_a_member_with_data,
+    witnesses::clusters_that_only_get_calls_from_their_rival_go_on_and_report_it,
+    witnesses::restore_drill_with_a_joiners_settings_stays_out_of_the_cluster,
     meetings::members_stop_as_the_table_in_the_manual_says,
     operator::simulated_procedures_have_as_many_steps_as_the_manual,
     operator::start_survives_a_power_cut_at_every_operation,

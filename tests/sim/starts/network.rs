@@ -2,8 +2,8 @@
 
 use raft_node::node::Event;
 use raft_node::node::survey::{Due, Finding, Report, ReportSource};
-use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
-use raft_node::raft::{Body, Message, NodeId};
+use raft_node::raft::peer_claim::{Claim, ClaimCheck};
+use raft_node::raft::{Body, Index, Message, NodeId};
 
 use super::machine::process::{LATEST, Process, Reporter, TICK_MS};
 use super::store::{self, SOUND};
@@ -30,16 +30,7 @@ impl World {
             let cluster_id = self.process(at).settings.cluster_id;
             let listens = self.hosts[at].listens.clone();
             let target = &self.process(to).settings;
-            if target.cluster_id != cluster_id {
-                let has_left = target.lineage.ancestry.force_from(cluster_id).is_some();
-                let why = has_left.then_some(PeerRejection::ClusterLeft);
-                let is_plain = self.process(to).role.plain == Some(cluster_id);
-                if let Some(why) = why.or(is_plain.then_some(PeerRejection::ClusterHasData)) {
-                    self.process_mut(at).survey.on_rejection(peer, Some(why));
-                }
-                continue;
-            }
-            if target.id != peer {
+            if (target.cluster_id, target.id) != (cluster_id, peer) {
                 continue;
             }
             let target = self.process_mut(to);
@@ -50,25 +41,17 @@ impl World {
             let peer_directory = target.directories.own();
             let claim = Claim { id: own_id, directory: Some(directory), is_member, is_proven };
             let check = target.directories.verify(&claim).expect("a sound disk");
-            let why = match check {
-                _ if target.table.removed.contains(&own_id) => Some(PeerRejection::Removed),
-                ClaimCheck::Other => Some(PeerRejection::OtherDirectory),
-                _ => None,
-            };
+            let is_refused = matches!(check, ClaimCheck::Other | ClaimCheck::Unproven);
+            if is_refused || target.table.removed.contains(&own_id) {
+                continue;
+            }
             let caller = self.process_mut(at);
-            if why.is_some() {
-                caller.survey.on_rejection(peer, why);
-                continue;
-            }
-            if check == ClaimCheck::Unproven {
-                continue;
-            }
             let known = caller.directories.known(peer);
             let directory = (check == ClaimCheck::Current || known == Some(peer_directory))
                 .then_some(peer_directory);
             let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
             if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
-                caller.survey.on_rejection(peer, None);
+                caller.survey.on_connection(peer, true);
                 caller.engine.handle(Event::PeerReached { peer, address });
                 self.connections.push((at, to));
             }
@@ -116,7 +99,7 @@ impl World {
         for (dialler, acceptor) in &broken {
             let peer = self.hosts[*acceptor].id;
             if let Some(process) = &mut self.hosts[*dialler].process {
-                process.survey.on_disconnection(peer);
+                process.survey.on_connection(peer, false);
             }
         }
         for (at, other) in broken.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
@@ -147,53 +130,63 @@ impl World {
             return;
         };
         for Due { address, probe } in due {
-            let request =
-                self.process(at).survey.request(&self.process(at).local(probe, now), &address);
-            let to = self.reach(at, &address);
-            match to {
-                Some(to) if self.answers_surveys => {
-                    let response = self.receive(to, at, ReportSource::Called, &request);
-                    self.receive(at, to, ReportSource::Asked(&address), &response);
-                    self.check_meeting(at, to, !request.targets.is_empty());
-                }
-                Some(_) => self.process_mut(at).survey.on_unsupported(&address),
-                None if self
-                    .hosts
-                    .iter()
-                    .any(|host| host.drops_packets && host.listens == address) =>
-                {
-                    // The call fails at the timeout of its dial, or at that of its response.
-                    let hang_ms =
-                        self.process(at).settings.hanging_call_ms / self.rng.pick(&[1, 2]);
-                    self.process_mut(at).hanging.insert(address.clone(), now + hang_ms / TICK_MS);
-                }
-                None => match self.survey_start(at, &address, &request) {
-                    Some((to, response)) => {
-                        self.receive(at, to, ReportSource::Asked(&address), &response);
-                    }
-                    None => self.process_mut(at).survey.on_silence(&address),
-                },
-            }
-            self.record_survey(at, address);
+            self.call(at, address, probe);
         }
         self.check_pace(at, &log);
     }
 
+    /// Lets the peers of host `at` call it once more. A fenced member answers them before it exits.
+    pub(super) fn linger(&mut self, at: usize) {
+        for other in (0..self.hosts.len()).filter(|other| *other != at) {
+            if self.hosts[other].process.is_some() && self.calls(other, at) {
+                self.call(other, self.hosts[at].listens.clone(), LATEST);
+            }
+        }
+    }
+
+    fn call(&mut self, at: usize, address: String, probe: Index) {
+        let now = self.now;
+        let request =
+            self.process(at).survey.request(&self.process(at).local(probe, now), &address);
+        let to = self.reach(at, &address);
+        match to {
+            Some(to) if self.answers_surveys => {
+                let response = self.receive_call(to, at, &request);
+                self.receive(at, to, ReportSource::Asked(&address), &response);
+                self.check_meeting(at, to, !request.targets.is_empty());
+            }
+            Some(_) => self.process_mut(at).survey.on_silence(&address),
+            None if self.hosts.iter().any(|host| host.drops_packets && host.listens == address) => {
+                // The call fails at the timeout of its dial, or at that of its response.
+                let hang_ms = self.process(at).settings.hanging_call_ms / self.rng.pick(&[1, 2]);
+                self.process_mut(at).hanging.insert(address.clone(), now + hang_ms / TICK_MS);
+            }
+            None => match self.survey_start(at, &address, &request) {
+                Some((to, response)) => {
+                    self.receive(at, to, ReportSource::Asked(&address), &response);
+                }
+                None => self.process_mut(at).survey.on_silence(&address),
+            },
+        }
+        self.record_survey(at, address);
+    }
+
+    /// Delivers the request of host `caller` to host `at`. Returns the response.
+    pub(super) fn receive_call(&mut self, at: usize, caller: usize, request: &Report) -> Report {
+        let origin = &self.hosts[caller].listens.clone();
+        self.receive(at, caller, ReportSource::Called { origin }, request)
+    }
+
     /// Delivers `report` from host `sender` to host `at`. Returns the report of host `at`.
-    pub(super) fn receive(
-        &mut self,
-        at: usize,
-        sender: usize,
-        from: ReportSource,
-        report: &Report,
-    ) -> Report {
+    fn receive(&mut self, at: usize, sender: usize, from: ReportSource, report: &Report) -> Report {
         let now = self.now;
         // Record that host `at` now knows that the sender has data (invariant 2 in `ledger`). A
         // sender with other initial cluster settings looks unrelated, so it does not count.
         // However, a response from a restored cluster always counts.
         let is_restored = report.family != Some(report.cluster_id);
         let families = report.family.zip(self.process(at).settings.lineage.family);
-        let is_unrelated = (from == ReportSource::Called || !is_restored)
+        let is_call = matches!(from, ReportSource::Called { .. });
+        let is_unrelated = (is_call || !is_restored)
             && families.is_some_and(|(sender_family, local_family)| sender_family != local_family);
         if report.has_history() && !is_unrelated {
             self.hear(at, sender);
@@ -204,7 +197,11 @@ impl World {
         // another member's report.
         let stops_serving_voter = process.is_ready() && report.superseded_by.is_none();
         let local = process.local(report.probe.map_or(LATEST, |probe| probe.id.index), now);
+        let was_running = process.survey.verdict().is_none();
         let finding = process.survey.on_report(&local, from, report);
+        let is_stopped = was_running && process.survey.verdict().is_some();
+        // A restored member that has had no leader yet holds nothing but the backup.
+        let has_data = local.log.has_history() && !process.commands.is_empty();
         if process.survey.verdict().is_some() {
             process.reporter.get_or_insert(Reporter { host: sender, stops_serving_voter });
         }
@@ -213,6 +210,9 @@ impl World {
         }
         process.follow(now);
         let response = process.survey.report(&local);
+        if is_stopped && is_call && has_data {
+            self.ledger.violate(format!("14: the caller {sender} stops host {at}, which has data"));
+        }
         self.findings.extend(finding.map(|finding| (at, finding)));
         response
     }

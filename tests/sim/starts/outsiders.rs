@@ -240,6 +240,7 @@ pub fn emptied_initial_member_of_a_restored_cluster_is_fenced() -> Result<(), Fa
         world.grow(&mut members)?;
         world.cut(&[0], &[1, 2]);
         world.hosts[0].env.restore = None;
+        world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
         world.wipe(0);
         world.run_ms(3000);
         world.heal();
@@ -269,6 +270,14 @@ pub fn cluster_forced_from_a_cloned_volume_fences_itself() -> Result<(), Failed>
         world.heal();
         if seed % 2 == 0 {
             world.cut(&[copy], &[0]);
+        } else {
+            // An address in the settings is no address of a member.
+            world.hosts[1].env.join = vec![world.hosts[copy].listens.clone()];
+            world.kill(copy);
+            world.kill(1);
+            world.start(1);
+            world.run_ms(1000);
+            world.start(copy);
         }
         if seed % 4 >= 2 {
             world.kill(0);
@@ -301,14 +310,13 @@ pub fn cluster_forced_from_a_clone_of_a_removed_member_fences_itself() -> Result
     })
 }
 
-/// The forced member runs at its old address for even seeds, and on another machine for odd seeds.
 pub fn forced_cluster_fences_the_other_members_of_the_old_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         for at in BLUE {
             world.kill(at);
         }
-        let forced = if seed % 2 == 0 { 0 } else { world.clone_host(0) };
+        let forced = 0;
         world.force(forced);
         world.settle(&[forced])?;
         world.start(1);

@@ -179,6 +179,7 @@ pub fn members_that_joined_the_newer_history_are_fenced_too() -> Result<(), Fail
         let (mut world, _) = grown(seed)?;
         let (before, mut newer) = (world.writes(0).len(), vec![0]);
         world.cut(&[0], &[1, 2]);
+        world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
         world.wipe(0);
         world.grow(&mut newer)?;
         world.grow(&mut newer)?;
@@ -230,8 +231,8 @@ pub(super) fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<
     Ok(keeper)
 }
 
-/// Members exchange no survey reports here, as with a leader of an earlier release. So the Raft
-/// core alone must detect that the logs conflict.
+/// Members exchange no survey reports here, so the Raft core alone must detect that the logs
+/// conflict.
 pub fn member_is_fenced_when_the_leader_contradicts_its_committed_log() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;

@@ -1,9 +1,9 @@
 //! Invariants which ensure that a force, restore or replacement takes effect only once. They are
 //! numbered after those of the [`ledger`](super::ledger).
 //!
-//! 5. If two clusters with a common past reach each other, at most one keeps serving. In two cases
-//!    both may serve, provided that they report the conflict: a restore split them, or one was
-//!    forced from a clone of a member of the other.
+//! 5. If two clusters with a common past reach each other, at most one keeps serving. In three
+//!    cases both may serve, provided that they report the conflict: a restore split them, one was
+//!    forced from a clone of a member of the other, or the loser has no address of the winner.
 //! 6. A confirmation code forces at most one cluster. No member is forced while it can reach a
 //!    forced successor of its cluster. No responsive member is replaced.
 //! 7. No member with `RAFT_RESTORE` opens a cluster that has formed empty.
@@ -91,13 +91,16 @@ impl World {
             .map_or(0, |cluster| cluster.members.len())
     }
 
+    /// Whether the running host `from` surveys host `to`.
+    pub(super) fn calls(&self, from: usize, to: usize) -> bool {
+        let process = self.process(from);
+        let addresses = process.survey.addresses(&process.engine.view(LATEST));
+        addresses.contains(&self.hosts[to].listens) && !self.is_cut(from, to)
+    }
+
     /// Whether either of two running hosts surveys the other.
     pub(super) fn are_in_contact(&self, at: usize, other: usize) -> bool {
-        [[at, other], [other, at]].into_iter().any(|[from, to]| {
-            let process = self.process(from);
-            let addresses = process.survey.addresses(&process.engine.view(LATEST));
-            addresses.contains(&self.hosts[to].listens) && !self.is_cut(from, to)
-        })
+        self.calls(at, other) || self.calls(other, at)
     }
 
     /// The hosts that have run long enough for any starting member to have contacted them.
@@ -220,13 +223,15 @@ impl World {
                 let is_copy = report.id == force.by
                     || report.answers.contains_key(&force.by)
                     || report.removed.contains(&force.by);
-                return is_copy && do_both_report;
+                let has_found_successor = is_listed && std::ptr::eq(old, caller);
+                return (is_copy || !has_found_successor) && do_both_report;
             }
         }
         if is_one_history
             && forces(caller).any(|force| forces(target).any(|other| other.from == force.from))
         {
-            return do_both_report && caller.settings.cluster_id == target.settings.cluster_id;
+            let is_one_id = caller.settings.cluster_id == target.settings.cluster_id;
+            return do_both_report && (is_one_id || !self.calls(to, at));
         }
         // Two clusters that seem unrelated to each other may both keep serving, if both log the
         // contact. Even a restored cluster can seem unrelated to its source, because a backup does

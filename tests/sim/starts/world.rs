@@ -27,6 +27,8 @@ use super::machine::volume::Volume;
 use super::splits::Splits;
 use super::store::{self, SOUND, Write, Writes};
 
+/// The start of 2027, as Unix time.
+const BEGINNING: Duration = Duration::from_hours(499_656);
 /// The timeout of `World::until`. It is longer than any recovery.
 const TIMEOUT_TICKS: u64 = 6000;
 /// The interval between a host's attempts to start, to join, or to publish its name.
@@ -73,7 +75,7 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub rng: Rng,
     pub formation: Formation,
-    /// Whether members answer surveys. If false, they act like a release without the survey.
+    /// Whether members answer surveys. If false, only Raft's messages arrive.
     pub answers_surveys: bool,
     /// How many ticks a process waits, after opening its Raft connections, before it first polls
     /// its peers for their histories.
@@ -96,6 +98,8 @@ pub struct World {
     /// The acknowledged writes of each cluster, indexed by `Color`.
     pub(super) acknowledged: [Vec<Write>; 2],
     pub(super) findings: BTreeSet<(usize, Finding)>,
+    /// The Unix time of tick 0.
+    pub(super) beginning: Duration,
     pub(super) now: u64,
     /// The open connections as (dialling host, accepting host), oldest first.
     pub(super) connections: Vec<(usize, usize)>,
@@ -146,6 +150,7 @@ impl World {
             stops: Vec::new(),
             acknowledged: Default::default(),
             findings: BTreeSet::new(),
+            beginning: BEGINNING,
             now: 0,
             connections: Vec::new(),
             in_flight: Vec::new(),
@@ -460,6 +465,11 @@ impl World {
                 self.stops.push((at, fence.reason));
                 self.check_stop(at, fence.reason);
                 self.survey(at, true);
+                let Process { survey, .. } = self.process(at);
+                let report = survey.report(&self.process(at).local(LATEST, now));
+                if !fence.reason.is_rebuilt() || report.superseded_by.is_some() {
+                    self.linger(at);
+                }
                 let Process { engine, machine, .. } = self.process(at);
                 let has_writes = engine.view(LATEST).has_history() && !machine.store().is_unused();
                 let life = self.hosts[at].life.take().filter(|_| fence.reason.is_rebuilt());

@@ -28,8 +28,6 @@ use super::platform::{Link, SimPlatform};
 use super::process::{Process, Role, TICK_MS};
 use super::volume::DATA_DIR;
 
-/// The Unix time at which the simulation begins: the start of 2027.
-const BEGINNING: Duration = Duration::from_hours(499_656);
 /// How long a supervisor waits after an exit.
 const RESTART_TICKS: u64 = 50;
 /// A start that makes this many calls without sleeping is assumed to be in an endless loop.
@@ -95,7 +93,7 @@ impl World {
             Ok(life) => life,
             Err(why) => return self.ledger.violate(format!("host {at}: {why}")),
         };
-        life.link.borrow_mut().now = BEGINNING + Duration::from_millis(self.now * TICK_MS);
+        life.link.borrow_mut().now = self.beginning + Duration::from_millis(self.now * TICK_MS);
         life.link.borrow_mut().clock_lead = self.hosts[at].clock_lead;
         for _ in 0..CALLS_MAX {
             let poll = || life.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));

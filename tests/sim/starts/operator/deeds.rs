@@ -52,24 +52,30 @@ enum Deed {
     MoveClaims,
     CopyClaims,
     CopySettings,
+    BootOldMachine,
     LeaveRestoreSet,
     RestoreWithFastClock,
     ReinstallFirstMember,
 }
 
 use Deed::{
-    Add, ChangeAddresses, CopyClaims, CopySettings, Damage, ForceElsewhere, GrowByPeers, Idle,
-    LeaveRestoreSet, LoseDisks, LoseMachine, LoseSite, Migrate, MoveClaims, RebuildOldest,
-    ReinstallFirstMember, Remove, RemoveFromEtcd, Replace, Restart, Restore, RestoreOne,
-    RestoreWithFastClock, ReturnMachines, Revert, RollBackAll, RollBackOne, RunEtcdsImage,
-    SaveBackup, Stop, TakeSnapshots,
+    Add, BootOldMachine, ChangeAddresses, CopyClaims, CopySettings, Damage, ForceElsewhere,
+    GrowByPeers, Idle, LeaveRestoreSet, LoseDisks, LoseMachine, LoseSite, Migrate, MoveClaims,
+    RebuildOldest, ReinstallFirstMember, Remove, RemoveFromEtcd, Replace, Restart, Restore,
+    RestoreOne, RestoreWithFastClock, ReturnMachines, Revert, RollBackAll, RollBackOne,
+    RunEtcdsImage, SaveBackup, Stop, TakeSnapshots,
 };
 
 impl Operator {
     fn choose_deed(&mut self) -> Deed {
         if self.is_careless_with_settings && self.world.rng.one_in(2) {
-            let mistakes =
-                [CopySettings, LeaveRestoreSet, RestoreWithFastClock, ReinstallFirstMember];
+            let mistakes = [
+                CopySettings,
+                BootOldMachine,
+                LeaveRestoreSet,
+                RestoreWithFastClock,
+                ReinstallFirstMember,
+            ];
             return self.world.rng.pick(&mistakes);
         }
         let (voter, replica) = (Add { is_replica: false }, Add { is_replica: true });
@@ -185,12 +191,13 @@ impl Operator {
             MoveClaims => self.move_claims(),
             CopyClaims => self.copy_claims()?,
             CopySettings if self.is_healthy() => self.copy_settings(host)?,
+            BootOldMachine if self.is_healthy() => self.boot_old_machine(host)?,
             LeaveRestoreSet if self.is_healthy() => self.leave_restore_set(&some)?,
             RestoreWithFastClock if self.is_healthy() => self.restore_with_fast_clock(host)?,
             ReinstallFirstMember if self.is_healthy() => self.reinstall_first_member()?,
-            CopySettings | LeaveRestoreSet | RestoreWithFastClock | ReinstallFirstMember
-            | LoseMachine | Damage | Revert | Replace | Restore | RestoreOne | RollBackOne
-            | RollBackAll | ChangeAddresses => {}
+            CopySettings | BootOldMachine | LeaveRestoreSet | RestoreWithFastClock
+            | ReinstallFirstMember | LoseMachine | Damage | Revert | Replace | Restore
+            | RestoreOne | RollBackOne | RollBackAll | ChangeAddresses => {}
         }
         Ok(())
     }

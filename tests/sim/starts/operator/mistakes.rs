@@ -5,6 +5,8 @@
 //! 11. No start discards a damaged log, unless the cluster has agreed to a rebuild.
 //! 12. A member reports `RAFT_RESTORE` exactly if its cluster did not begin with that backup.
 //! 13. A reinstalled first member forms no cluster while its peers can reach it.
+//! 14. No caller stops a member that has data, not even a machine of an earlier trial with the same
+//!     settings.
 
 use std::time::Duration;
 
@@ -50,6 +52,25 @@ impl Operator {
         if self.world.hosts[copy].process.is_some() || self.world.rng.one_in(2) {
             self.retire(copy);
         }
+        Ok(())
+    }
+
+    /// Boots a machine of an earlier trial beside the cluster. Host `at` may restart meanwhile.
+    pub(super) fn boot_old_machine(&mut self, at: usize) -> Result<(), Failed> {
+        let mut hosts = self.hosts();
+        let Some(trial) = self.world.earlier_trial(&hosts) else { return Ok(()) };
+        let machine = self.world.rng.below(hosts.len() as u64) as usize;
+        hosts.retain(|host| !self.world.process(*host).commands.is_empty());
+        let stops = self.world.stops.len();
+        let old = self.world.boot_old_machine(&trial, machine);
+        self.pause()?;
+        if self.world.rng.one_in(2) {
+            self.restart(at);
+        }
+        self.wait(3000)?;
+        let is_harmless = self.world.stops[stops..].iter().all(|(host, _)| !hosts.contains(host));
+        ensure(is_harmless, "14: a machine of an earlier trial stops a member")?;
+        self.retire(old);
         Ok(())
     }
 
