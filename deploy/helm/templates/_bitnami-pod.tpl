@@ -70,16 +70,14 @@ xlarge:  {requests: {cpu: 1,    memory: 3Gi},   limits: {cpu: 3,    memory: 6Gi}
 
 {{/*
 There is no default limit, because etcd's data may need more than any default. For the same reason,
-a release that has served without its preset under chart 0.4.0 stays so until the preset changes.
+a release whose annotation `ignored-preset` names its preset has no limit until the preset changes.
 */}}
 {{- define "raft-node.translateResources" -}}
 {{- $s := .Settings }}
 {{- if not $s.resources }}
 {{- $resources := include "raft-node.preset" $s.resourcesPreset | fromYaml }}
-{{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" $s.present }}
-{{- $hasServed := and (eq $version "0.4.0") (or (dig "status" "replicas" 0 $s.present) (not $s.present.spec.replicas)) }}
 {{- $ignored := dig "metadata" "annotations" "raft-node/ignored-preset" "" $s.present }}
-{{- if and $resources (or $hasServed (eq $ignored $s.resourcesPreset)) }}
+{{- if and $resources (eq $ignored $s.resourcesPreset) }}
 {{- $_ := set $s "ignoredPreset" $s.resourcesPreset }}
 {{- $_ := set $s "ignored" (append $s.ignored "resourcesPreset") }}
 {{- $resources = dict }}

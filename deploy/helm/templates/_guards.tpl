@@ -67,10 +67,6 @@ Services, and then fail on the StatefulSet.
 {{- define "raft-node.guardShrink" -}}
 {{- $s := .Settings }}
 {{- if and (lt $s.replicas $s.declared) (dig "status" "readyReplicas" 0 $s.present) }}
-{{- if hasKey $s "listing" }}
-{{- fail (print "the running pods are of an earlier chart, and cannot remove members. Upgrade with "
-  $s.declared " replicas first, and shrink once the update has ended") }}
-{{- end }}
 {{- $last := include "raft-node.lastPod" . }}
 {{- if not (include "raft-node.isReady" (lookup "v1" "Pod" .Release.Namespace $last)) }}
 {{- fail (print "the pod " $last " is to stay, and is not ready. Repair that pod before you shrink") }}

@@ -104,13 +104,10 @@ it takes to mount all claims of an earlier release).
 {{- end }}
 {{- /* Not the StatefulSet's count, which `kubectl scale` and autoscalers change. */}}
 {{- $declared := dig "metadata" "annotations" "raft-node/replicas" 0 $s.present | int }}
+{{- /* Some updates delete the StatefulSet first, and the ConfigMap then still lists the pods. */}}
 {{- if and .Release.IsUpgrade (not $declared) }}
-{{- $_ := set $s "listing" (lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" dict) }}
-{{- $declared = get $s.listing "addresses" | splitList "," | compact | len }}
-{{- /* Under chart 0.2.0, the pods of `kubectl scale` have become members. */}}
-{{- if dig "spec" "template" "spec" "initContainers" list $s.present }}
-{{- $declared = max $declared $s.present.spec.replicas }}
-{{- end }}
+{{- $addresses := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "addresses" "" }}
+{{- $declared = splitList "," $addresses | compact | len }}
 {{- end }}
 {{- $replicas := $s.replicas | default $declared | default (max 3 $kept) | int }}
 {{- $formed := 0 }}

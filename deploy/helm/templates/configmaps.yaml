@@ -25,12 +25,3 @@ data:
   {{- $addresses = append $addresses (include "raft-node.peerAddress" (list $ .)) }}
   {{- end }}
   addresses: {{ join "," $addresses | quote }}
-  {{- /* Pods of chart 0.2.0 mount their preStop hook from here, until they are replaced. */}}
-  {{- $status := dig "status" dict .Settings.present }}
-  {{- $isUpdating := ne (get $status "currentRevision") (get $status "updateRevision") }}
-  {{- if or $isUpdating (dig "spec" "template" "spec" "initContainers" list .Settings.present) }}
-  {{- $present := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" dict }}
-  {{- range $key, $script := pick $present "hold.sh" "identify.sh" }}
-  {{ $key }}: {{ toJson $script }}
-  {{- end }}
-  {{- end }}

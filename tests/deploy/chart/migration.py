@@ -493,7 +493,7 @@ def only_a_rendered_password_is_immutable(space: Namespace) -> None:
         space.kubectl("apply -f -", secret, succeeds=is_first)
 
 
-def preset_that_chart_0_4_ignored_sets_no_limit(space: Namespace) -> None:
+def ignored_preset_sets_no_limit(space: Namespace) -> None:
     def has_limit(preset: str) -> bool:
         values = f"--set=raftNodeImage=raft-node:etcd,resourcesPreset={preset},replicaCount=2"
         self_signed = "--set=auth.peer.secureTransport=true,auth.peer.useAutoTLS=true"
@@ -504,7 +504,7 @@ def preset_that_chart_0_4_ignored_sets_no_limit(space: Namespace) -> None:
     space.name = "store-etcd"
     assert not has_limit("none")
     space.settle(2)
-    space.kubectl("label statefulset store-etcd --overwrite app.kubernetes.io/version=0.4.0")
+    space.kubectl("annotate statefulset store-etcd raft-node/ignored-preset=micro")
     assert [has_limit(preset) for preset in ("micro", "micro", "nano")] == [False, False, True]
 
 
@@ -522,5 +522,5 @@ TESTS = [
     migration_needs_no_running_etcd,
     migration_works_by_rendering_alone,
     only_a_rendered_password_is_immutable,
-    preset_that_chart_0_4_ignored_sets_no_limit,
+    ignored_preset_sets_no_limit,
 ]

@@ -142,7 +142,7 @@ def pods_that_helm_does_not_know_join_no_cluster(space: Namespace) -> None:
     space.helm("upgrade", "--set=replicas=3", "--force-conflicts")
     space.has(3)
 
-    # The state of a release that `kubectl scale` has grown under chart 0.2.0.
+    # As after a failed upgrade that shrinks: the ConfigMap lists fewer pods than are members.
     space.kubectl(f"patch configmap {space.name} --patch='{listed}'")
     space.kubectl(f"delete pvc data-{space.name}-1 --wait=false")
     space.kubectl(f"delete pod {space.name}-1")
