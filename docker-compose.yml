@@ -7,8 +7,7 @@
 #
 # If a port of the host is taken, export its variable from `ports` below, as in NODE1_PORT=12379.
 #
-# Works with Compose v2 and with docker-compose 1.29; the latter knows neither `--wait`, nor a
-# top-level `name`, nor a health check's `start_interval`. deploy/README.md covers podman and Swarm.
+# This file needs Compose v2. deploy/README.md covers podman and Swarm.
 
 # No registry has an image of this project under the name `raft-node`: never pull a stranger's.
 x-image: &image

@@ -17,19 +17,6 @@ section() {
     "$@"
 }
 
-# Compose v2 where it is, else its predecessor, for whoever sources this.
-# shellcheck disable=SC2034
-COMPOSE=()
-find_compose() {
-    if docker compose version >/dev/null 2>&1; then
-        COMPOSE=(docker compose)
-    elif command -v docker-compose >/dev/null; then
-        COMPOSE=(docker-compose)
-    else
-        return 1
-    fi
-}
-
 wait_healthy() {
     local deadline=$((SECONDS + 60)) name health
     for name in "$@"; do

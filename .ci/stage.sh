@@ -179,7 +179,7 @@ need_compose_v2() {
 }
 
 # In the project of tests/harness/compose.
-compose() { find_compose && "${COMPOSE[@]}" --project-name raft-node-test "$@"; }
+compose() { docker compose --project-name raft-node-test "$@"; }
 compose_down() { compose down --volumes --remove-orphans --timeout 0 >/dev/null 2>&1; }
 
 # Builds the image `raft-node` in the profile NODE_PROFILE; docker's own cache keeps the layer of

@@ -59,7 +59,7 @@ jobs:
         env:
           SCRIPT: |
             apt-get update
-            apt-get install --yes docker.io docker-compose procps python3 zstd
+            apt-get install --yes docker.io procps python3 zstd
             archive=(--zstd --file /cache/state.tar.zst --numeric-owner --xattrs
               --xattrs-include='*' --directory /)
             [[ ! -e /cache/state.tar.zst ]] || tar --extract "${archive[@]}"

@@ -372,11 +372,9 @@ def interruptions(folder):
 
 def bad_input(folder):
     app = {"image": "raft-node", "entrypoint": ["etcdctl"], "scale": 2}
-    (folder / "v1").mkdir()
-    (folder / "v1/docker-compose").write_text("#!/bin/sh\necho 1.29.2\n")
-    (folder / "v1/docker").write_text('#!/bin/sh\ntest "$1" != compose\n')
-    for tool in (folder / "v1").iterdir():
-        tool.chmod(0o755)
+    (folder / "bare").mkdir()
+    (folder / "bare/docker").write_text('#!/bin/sh\ntest "$1" != compose\n')
+    (folder / "bare/docker").chmod(0o755)
     command = ELECTION.replace("raft-drill", shutil.which("raft-drill"))
     for change, variables, part in [
         ({"scale": 1}, {}, "at least two containers"),
@@ -385,7 +383,7 @@ def bad_input(folder):
         ({"no_such_key": 1}, {}, "no_such_key"),
         ({}, {"NODE_IMAGE": "raft-node-test-absent"}, "never pulled"),
         ({}, {"PATH": str(folder)}, "needs docker"),
-        ({}, {"PATH": str(folder / "v1")}, "needs Compose v2"),
+        ({}, {"PATH": str(folder / "bare")}, "needs Compose v2"),
     ]:
         (folder / "compose.yml").write_text(json.dumps({"services": {"app": app | change}}))
         assert part in type_in(command, folder, 2, **variables), part

@@ -5,8 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use harness::compose::containers::Containers;
-use harness::compose::docker::{PROJECT, has_wait, typed};
-use harness::docker::compose_tool;
+use harness::compose::docker::{PROJECT, typed};
 use harness::eventually;
 use harness::steps::manual::record;
 
@@ -35,17 +34,10 @@ const PRINTED: [(&str, &str); 8] = [
 
 /// Shell code that runs before each command block of the manual. It:
 /// - adds the folder of `ETCD` to `PATH`, so that `etcdutl` is found;
-/// - defines `sudo` when running as root, because it may not be installed;
-/// - defines `healthy`, which replaces `--wait` for docker-compose 1.29.
+/// - defines `sudo` when running as root, because it may not be installed.
 const PRELUDE: &str = r#"
 [[ -z $ETCD ]] || PATH=${ETCD%/*}:$PATH
 ((UID)) || sudo() { "$@"; }
-healthy() {
-    while docker inspect --format '{{.State.Health.Status}}' node{1,2,3} | grep -qvx healthy; do
-        ((SECONDS < 100))
-        sleep 0.2
-    done
-}
 "#;
 
 pub async fn as_written(containers: &mut Containers) {
@@ -146,15 +138,10 @@ pub fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a 
 
 /// Runs the commands of a block in one shell, which ends at the first failure.
 pub fn run(block: &str, directory: &Path) -> String {
-    let tool = compose_tool().expect("the cluster runs").join(" ");
     let exports = TUTORIAL.lines().filter(|line| line.starts_with("$ export "));
     let joined = block.replace("|\n", "| ").replace("\\\n", " ");
     let mut script = PRELUDE.to_owned();
     for command in exports.chain(joined.lines()).filter_map(|line| line.trim().strip_prefix("$ ")) {
-        let mut command = command.replace("docker compose", &tool);
-        if command.contains("--wait") && !has_wait() {
-            command = command.replace("--wait", "--detach") + "\nhealthy";
-        }
         writeln!(script, "{command}").expect("writing to a string cannot fail");
     }
     assert!(script.contains("export ETCDCTL_ENDPOINTS="), "the tutorial sets the endpoints");

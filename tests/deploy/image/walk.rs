@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::compose::containers::Containers;
-use harness::compose::docker::{PROJECT, built_before, has_wait, typed};
+use harness::compose::docker::{PROJECT, built_before, typed};
 
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
@@ -47,7 +47,7 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         let (command, shown) = step.split_once('\n').unwrap_or((step, ""));
         println!("    $ {command}");
         if command.contains(" up ") {
-            up(containers, command, directory).await;
+            up(command, directory);
             terms.push(containers.led(&[1, 2, 3]).await.term);
         } else if command.contains("health --cluster") {
             let reported = run(&format!("{command}; echo exit code $?"), directory);
@@ -79,16 +79,10 @@ fn copy_sources(directory: &Path) {
 }
 
 /// Runs the README's `up` command. Its build uses the layers cached at the start of the suite, and
-/// is skipped if `NODE_IMAGE` is set. For docker-compose 1.29, `--wait` is emulated.
-async fn up(containers: &Containers, command: &str, directory: &Path) {
+/// is skipped if `NODE_IMAGE` is set.
+fn up(command: &str, directory: &Path) {
     let build = if built_before().is_some() { "--no-build" } else { "--build" };
-    let command = command.replace("--build", build);
-    if has_wait() {
-        run(&command, directory);
-    } else {
-        run(&command.replace("--wait", "--detach"), directory);
-        containers.docker_says(&containers.ids(), "healthy").await;
-    }
+    run(&command.replace("--build", build), directory);
 }
 
 fn run(command: &str, directory: &Path) -> String {

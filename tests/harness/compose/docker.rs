@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::docker::compose_tool;
 use crate::launch::Process;
 
 /// The compose project of these tests. It keeps their volumes apart from a user's cluster.
@@ -26,7 +25,7 @@ const FILE: &str = "docker-compose.yml";
 /// A compose override that gives members 1 to 3 other addresses.
 pub const MOVED: &str = "tests/deploy/compose/moved.yml";
 
-/// Runs the compose tool on the test project, with the arguments `words`.
+/// Runs `docker compose` on the test project, with the arguments `words`.
 pub fn compose(words: &[&str]) -> Result<String, String> {
     compose_in(&[], words)
 }
@@ -38,21 +37,17 @@ pub fn compose_in(variables: &[String], words: &[&str]) -> Result<String, String
     let ids = (1..=5).flat_map(|n| [format!("NODE{n}_ID={n}"), format!("NODE{n}_REPLACES=")]);
     let variables: Vec<String> = ids.chain(variables.iter().cloned()).collect();
     let shell: Vec<&str> = ["env"].into_iter().chain(variables.iter().map(|v| &v[..])).collect();
-    let tool = compose_tool()?;
-    let files = ["-f", FILE, "-p", PROJECT];
-    run(&[&shell, tool, &files, words].concat(), limit)
+    let tool = ["docker", "compose", "-f", FILE, "-p", PROJECT];
+    run(&[&shell, &tool[..], words].concat(), limit)
 }
 
-/// Runs `command` in a shell in `directory`, as a user would type it. `docker compose` is replaced
-/// by the installed compose tool.
+/// Runs `command` in a shell in `directory`, as a user would type it.
 pub fn typed(
     command: &str,
     directory: &Path,
     variables: &[(&str, &str)],
 ) -> Result<String, String> {
-    let tool = compose_tool()?.join(" ");
-    let adapted = command.replace("docker compose", &tool);
-    let shell = format!("cd '{}' && {adapted}", directory.display());
+    let shell = format!("cd '{}' && {command}", directory.display());
     let variables: Vec<String> = variables.iter().map(|(n, v)| format!("{n}={v}")).collect();
     let mut words = vec!["env"];
     words.extend(variables.iter().map(String::as_str));
@@ -60,18 +55,13 @@ pub fn typed(
     run(&words, LIMIT).inspect(|_| crate::steps::manual::record(command))
 }
 
-/// Whether the compose tool supports `up --wait`.
-pub fn has_wait() -> bool {
-    compose(&["up", "--help"]).is_ok_and(|help| help.contains("--wait"))
-}
-
 /// Why the tests cannot run on this machine, or `None` if they can.
 pub fn obstacle() -> Option<String> {
     if let Err(error) = docker(&["version", "--format", "{{.Server.Version}}"]) {
         return Some(format!("no docker engine answers ({error})"));
     }
-    if let Err(missing) = compose_tool() {
-        return Some(missing);
+    if let Err(error) = docker(&["compose", "version"]) {
+        return Some(format!("Compose v2 is not installed ({error})"));
     }
     for name in ["node1", "node2", "node3", "node4", "node5"] {
         let label = "{{index .Config.Labels \"com.docker.compose.project\"}}";

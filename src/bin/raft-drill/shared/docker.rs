@@ -1,11 +1,10 @@
-//! Runs the `docker` command and the compose tool, for the drills and for the lab. The integration
-//! tests include this file, so it must not import other modules of `raft-drill`.
+//! Runs `docker` and `docker compose`, for the drills and for the lab. The integration tests
+//! include this file, so it must not import other modules of `raft-drill`.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output, Stdio};
-use std::sync::LazyLock;
 
 /// An error quotes this many of the last lines that the command has printed to standard error.
 const COMPLAINT_LINES: usize = 20;
@@ -17,24 +16,9 @@ pub fn command(args: &[impl AsRef<OsStr>]) -> Command {
     command
 }
 
-/// Returns `docker compose` if it is installed, else `docker-compose`. The result is cached,
-/// because `docker-compose version` takes about as long as starting a container.
-pub fn compose_tool() -> Result<&'static [&'static str], String> {
-    static TOOL: LazyLock<Option<&'static [&'static str]>> = LazyLock::new(|| {
-        let tools: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
-        let is_installed =
-            |tool: &&[&str]| output(Command::new(tool[0]).args(&tool[1..]).arg("version")).is_ok();
-        tools.into_iter().find(is_installed)
-    });
-    TOOL.ok_or_else(|| "cannot run `docker compose` or `docker-compose`: install one".to_owned())
-}
-
-/// The compose tool, without arguments or standard input.
-pub fn compose() -> Result<Command, String> {
-    let tool = compose_tool()?;
-    let mut command = Command::new(tool[0]);
-    command.args(&tool[1..]).stdin(Stdio::null());
-    Ok(command)
+/// The command `docker compose`, without further arguments or standard input.
+pub fn compose() -> Command {
+    command(&["compose"])
 }
 
 /// Runs `command`. Returns its output, or an error with its complaint.

@@ -125,7 +125,7 @@ impl Compose {
     }
 
     fn run(&self, shell: &[(&str, String)], words: &[&str]) -> Result<(), String> {
-        let mut command = compose()?;
+        let mut command = compose();
         command.args(["--project-name", &self.name]);
         for file in &self.files {
             command.args(["--file", file]);

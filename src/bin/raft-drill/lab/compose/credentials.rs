@@ -94,7 +94,7 @@ impl Scope {
             serde_json::to_writer(&mut file, &question)?;
             file.rewind().map(|()| file)
         };
-        let mut command = docker::compose()?;
+        let mut command = docker::compose();
         command.args(["--file=-", "--project-name=a", "--project-directory"]).arg(&self.directory);
         for file in &self.env_files {
             command.arg("--env-file").arg(file);

@@ -19,7 +19,7 @@ pub fn read(
     variables: &[(&str, String)],
 ) -> Result<Value, String> {
     let config = |profiles: &BTreeSet<&str>| -> Result<Value, String> {
-        let mut command = docker::compose()?;
+        let mut command = docker::compose();
         for file in files {
             command.arg("--file").arg(file);
         }

@@ -10,22 +10,14 @@ use std::collections::BTreeSet;
 const SOCKET_ADVICE: &str = "Start docker. If the lab itself runs in a container, grant it \
      docker's socket with `--volume /var/run/docker.sock:/var/run/docker.sock`";
 
-/// Checks that docker's engine answers, and that Compose is recent enough.
+/// Checks that docker's engine answers, and that Compose is installed.
 pub fn check_tools() -> Result<(), String> {
     docker(&["--version"]).map_err(|why| format!("--compose needs docker: {why}"))?;
     docker(&["version", "--format", "{{.Server.Version}}"])
         .map_err(|why| format!("--compose needs a running docker: {why}\n{SOCKET_ADVICE}"))?;
-    let needed = "--compose needs Compose v2, which is the command `docker compose`";
-    let mut compose = docker::compose().map_err(|_| format!("{needed}: install it"))?;
-    let version = docker::output(compose.args(["version", "--short"]))?;
-    if is_v1(&version) {
-        return Err(format!("{needed}, but this host has docker-compose {version}: install v2"));
-    }
-    Ok(())
-}
-
-fn is_v1(version: &str) -> bool {
-    version.trim_start_matches('v').starts_with("1.")
+    docker(&["compose", "version"]).map(drop).map_err(|_| {
+        "--compose needs Compose v2, which is the command `docker compose`: install it".to_owned()
+    })
 }
 
 /// The subnets of all networks that exist.
@@ -72,15 +64,4 @@ pub fn check_images(plan: &Plan) -> Result<(), String> {
             .map_err(|why| format!("{missing}: build or pull the image. {why}"))?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_compose_v1_is_too_old() {
-        let versions = ["1.29.2", "v1.25.0", "2.3.3", "v2.40.1-desktop.1", "5.0.0", "10.1.0"];
-        assert_eq!(versions.map(is_v1), [true, true, false, false, false, false]);
-    }
 }

@@ -141,7 +141,7 @@ impl<'p> Project<'p> {
             serde_json::to_writer(&mut file, model)?;
             file.rewind().map(|()| file)
         };
-        let mut command = docker::compose()?;
+        let mut command = docker::compose();
         command.args(["--ansi=never", "--file=-", "--project-name", &self.name]);
         command.arg("--project-directory").arg(self.directory).args(args);
         command.envs(self.secret_variables);
