@@ -64,7 +64,7 @@ def interactive_lab(scratch: str) -> None:
         try:
             ready = next((line for line in lab.stdout if "The lab is ready at" in line), "")
             assert "http://127.0.0.1:2378/" in ready, f"are the default ports free? {ready}"
-            type_in("raft-drill put greeting hello", ROOT, 0)
+            type_in("raft-drill hash", ROOT, 0)
         finally:
             lab.send_signal(signal.SIGINT)
             lab.communicate()

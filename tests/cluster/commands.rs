@@ -37,8 +37,6 @@ async fn cli_commands_fail_over_when_the_first_endpoint_is_frozen() {
     let undo = ["undo", "--revision", &mistake.to_string(), "--yes", "--endpoints", &list];
     let (code, text) = command(&mut cluster, &undo);
     assert!(code == 0 && cluster.client(leader).sure_value("key").await.is_none(), "{text}");
-    assert_eq!(run(drill(), "put key right", &variables), (0, "OK\n".to_owned()));
-    assert_eq!(cluster.client(leader).sure_value("key").await, Some(b"right".to_vec()));
     let (_, advice) = run(node(), "doctor", &variables);
     assert!(advice.starts_with(&format!("node{leader} sees")), "{advice}");
     let (code, text) = run(node(), &format!("health --endpoints {list}"), &[]);
@@ -61,19 +59,14 @@ async fn cli_connection_error_names_the_missing_flag() {
         ("ETCDCTL_CACERT", ca),
         ("ETCDCTL_CERT", cert),
         ("ETCDCTL_KEY", key),
-        ("ETCDCTL_USER", "root:secret"),
     ];
-    for (given, remedy) in [(1, "--cacert"), (2, "--cert and --key"), (4, "--user")] {
-        let (code, text) = run(drill(), "put key value", &all[..given]);
-        assert!(code == 1 && text.contains(remedy), "{remedy}: {text}");
-    }
     for (given, remedy) in [(1, "--cacert"), (2, "--cert and --key"), (4, "sees")] {
         let (_, text) = run(node(), "doctor", &all[..given]);
         assert!(text.contains(remedy), "{remedy}: {text}");
     }
-    assert_eq!(run(drill(), "put key value", &all), (0, "OK\n".to_owned()));
-    let unverified = format!("--insecure-skip-tls-verify --cert {cert} --key {key} get key");
-    assert_eq!(run(drill(), &unverified, &[all[0], all[4]]), (0, "value\n".to_owned()));
+    let unverified = format!("doctor --insecure-skip-tls-verify --cert {cert} --key {key}");
+    let (_, text) = run(node(), &unverified, &all[..1]);
+    assert!(text.contains("sees"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,13 +94,11 @@ async fn cli_commands_connect_with_system_cas_and_etcdctl_flags() {
         format!("--endpoints=0.0.0.0:{port} --insecure-transport=false"),
         format!("--endpoints=https://:{port} --keepalive-time=5s --keepalive-timeout=2s --debug"),
     ] {
-        for (program, command) in [(node(), "health"), (drill(), "put key value")] {
-            let line = format!("{command} {flags}");
-            let (code, text) = run(program.clone(), &line, &[("SSL_CERT_FILE", ca)]);
-            assert_eq!(code, 0, "{line}: {text}");
-            let (code, text) = run(program, &line, &[("SSL_CERT_FILE", other_ca)]);
-            assert!(code == 1 && text.contains("--cacert"), "{line}: {text}");
-        }
+        let line = format!("health {flags}");
+        let (code, text) = run(node(), &line, &[("SSL_CERT_FILE", ca)]);
+        assert_eq!(code, 0, "{line}: {text}");
+        let (code, text) = run(node(), &line, &[("SSL_CERT_FILE", other_ca)]);
+        assert!(code == 1 && text.contains("--cacert"), "{line}: {text}");
     }
     let variables = |value| {
         [

@@ -151,12 +151,12 @@ async fn cli_command_fails_on_an_output_error_other_than_a_closed_pipe() {
     let mut cluster = Cluster::start(Options::single()).await;
     let member = cluster.member(1);
     let drill = || Command::new(harness::programs::drill());
-    let leader = format!("leader --endpoints {}", member.client_addr);
+    let hash = format!("hash --endpoints {}", member.client_addr);
     for (mut command, line, code) in [
         (member.command(), "inspect --json", 74),
         (member.command(), "etcd --print-env --name a", 74),
         (member.command(), "completions bash", 74),
-        (drill(), &leader, 1),
+        (drill(), &hash, 1),
     ] {
         command.args(line.split(' '));
         let full = std::fs::File::options().write(true).open("/dev/full").expect("a device");

@@ -171,11 +171,13 @@ async fn lab_faults_on_the_leader_cause_an_election_in_a_real_etcd_cluster() {
     assert!(lab.order("fault lose-disk").is_err_and(|why| why.contains("etcd")));
 }
 
-/// Runs `script` under one short fault, unless `options` name a scenario. The script can call the
-/// shell function `put` to write a key.
+/// Defines the shell function `put`, which writes a key.
+pub const PUT: &str = "put() { etcdctl put k $$; }";
+
+/// Runs `script` under one short fault, unless `options` name a scenario. The script can call
+/// [`PUT`]'s function.
 pub fn run(dir: &TempDir, options: &[&str], script: &str) -> Output {
-    let drill = env!("CARGO_BIN_EXE_raft-drill");
-    let script = format!("put() {{ '{drill}' put k $$; }}; {script}");
+    let script = format!("{PUT}; {script}");
     let mut command = lab::command(dir.path());
     command.arg("run").args(options);
     for (name, value) in [("--patience-s", "1"), ("--scenario", "client-delay")] {
@@ -199,6 +201,7 @@ pub fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> St
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_does_not_pass_an_application_that_fails_or_stays_idle() {
     judged(&[], "put; exit 3", 1, "Failed: the command ended with exit status: 3");
     judged(&[], "true", 1, "Failed: the command sent no request");
@@ -212,6 +215,7 @@ fn lab_verdict_is_inconclusive_when_the_lab_cannot_start() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_refuses_a_scenario_that_names_a_nonexistent_member() {
     judged(&["--scenario=client-delay:node4"], "put", 75, "has 3 members, and no node4");
     let script = "while :; do put; sleep 0.2; done";
@@ -219,6 +223,7 @@ fn lab_refuses_a_scenario_that_names_a_nonexistent_member() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_restarts_a_failed_application_when_given_the_restart_flag() {
     let script =
         "put; test -e crashed || { touch crashed; exit 3; }; while :; do put; sleep 0.2; done";
@@ -227,6 +232,7 @@ fn lab_restarts_a_failed_application_when_given_the_restart_flag() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_does_not_print_the_password_of_an_application_that_logs_in_over_tls() {
     let options = ["--tls", "--login", "--scenario=expire-tokens,forget-tokens", LENIENT];
     let script =
@@ -247,6 +253,7 @@ fn lab_refuses_cacert_and_suggests_its_tls_flag() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_reruns_a_short_lived_command_and_takes_the_verdict_from_the_verify_script() {
     let script = "put; echo >> runs; sleep 0.2";
     let options = [LENIENT, "--verify=test $(wc -l < runs) -gt 1"];
@@ -255,6 +262,7 @@ fn lab_reruns_a_short_lived_command_and_takes_the_verdict_from_the_verify_script
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_injects_faults_only_after_the_applications_ready_probe_passes() {
     // The probe passes at its 20th call. A lab that did not wait for it would finish earlier.
     let ready = "--ready=echo >> asked; test $(wc -l < asked) -ge 20";
@@ -263,6 +271,7 @@ fn lab_injects_faults_only_after_the_applications_ready_probe_passes() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_minimises_a_failing_scenario_to_a_single_fault() {
     // The probe passes only once after each start of the application.
     let ready = "--ready=test -e started && rm started";

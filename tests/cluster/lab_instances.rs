@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::lab::{LENIENT, judged, run, served};
+use crate::lab::{LENIENT, PUT, judged, run, served};
 
 const WORK: &str = "while :; do put; sleep 0.2; done";
 
@@ -25,6 +25,7 @@ fn verified(scenario: &str, verify: &str, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_kills_an_application_instance_with_its_daemon_and_then_restarts_it() {
     let script = format!(
         "echo $LAB_INSTANCE >> starts; (setsid sleep 600 & echo $! >> daemons$LAB_INSTANCE); {WORK}"
@@ -38,6 +39,7 @@ fn lab_kills_an_application_instance_with_its_daemon_and_then_restarts_it() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_freezes_an_application_instance_but_not_the_daemon_that_it_spawned() {
     // The daemon records the process state of the instance's shell.
     let script = format!(
@@ -51,6 +53,7 @@ fn lab_freezes_an_application_instance_but_not_the_daemon_that_it_spawned() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_probes_detect_two_application_leaders_and_report_the_downtime() {
     let probes = ["--leads=test -n \"$LAB_INSTANCE\"", "--ready=true"];
     let options = [&["--instances=2", LENIENT][..], &probes].concat();
@@ -77,6 +80,7 @@ fn verdict_file(dir: &TempDir) -> Value {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_finds_the_writes_that_a_successor_lacks() {
     let dir = TempDir::new().expect("a temporary directory");
     let (write, read) = (write_to("orders$LAB_INSTANCE"), "--read=cat orders$LAB_INSTANCE");
@@ -89,6 +93,7 @@ fn lab_finds_the_writes_that_a_successor_lacks() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn stopped_leader_gets_sigterm_and_its_failover_is_tested() {
     let dir = TempDir::new().expect("a temporary directory");
     let write = write_to("orders");
@@ -105,15 +110,16 @@ fn stopped_leader_gets_sigterm_and_its_failover_is_tested() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn read_that_prints_no_numbers_ends_the_run_before_the_first_fault() {
     let options = ["--write=true", "--read=echo '<b>'"];
     judged(&options, WORK, 75, "before the first fault, for the application, --read printed");
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn leader_that_the_user_kills_is_a_tested_failover_and_starts_again() {
-    let drill = env!("CARGO_BIN_EXE_raft-drill");
-    let script = format!("put() {{ '{drill}' put k $$; }}; echo >> starts; {ELECTION}");
+    let script = format!("{PUT}; echo >> starts; {ELECTION}");
     let options = ["--instances=2", "--patience-s=1", &write_to("orders"), READ];
     let lab =
         Lab::run(&[&options[..], &["--scenario=none", "--", "sh", "-c", &script]].concat()).await;
@@ -159,15 +165,15 @@ async fn delete_key_fault_deletes_the_key_of_the_instances_lock() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn labs_ready_probe_bypasses_the_faults_injected_into_client_connections() {
-    let ready =
-        format!("--ready='{}' put k v && echo >> answers", env!("CARGO_BIN_EXE_raft-drill"));
-    let lab = Lab::start(&["--tls", &ready]).await;
+    let lab = Lab::start(&["--tls", "--ready=etcdctl put k v && echo >> answers"]).await;
     lab.order("fault silent all --duration-ms=600000").expect("a fault");
     grows(&lab, "answers", 3).await;
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn lab_rejects_unknown_instances_and_reports_which_instance_failed() {
     judged(&["--scenario=cut-off"], "put", 75, "need --instances");
     judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "cannot target instance 3");
@@ -184,6 +190,7 @@ fn lab_refuses_a_leader_probe_url_that_is_the_same_for_all_instances() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn command_under_test_may_inject_faults_only_if_the_lab_runs_no_scenario() {
     let fault = format!("put; '{}' lab fault reset && put", env!("CARGO_BIN_EXE_raft-drill"));
     judged(&["--scenario=none", LENIENT], &fault, 0, "Passed (faults: 1,");
@@ -204,9 +211,7 @@ async fn grows(lab: &Lab, file: &str, count: usize) {
 
 /// Starts a shell that writes in a loop, and adds a line to `writes{number}` for each success.
 fn writer(lab: &Lab, number: u8) -> Process {
-    let drill = env!("CARGO_BIN_EXE_raft-drill");
-    let script =
-        format!("while :; do '{drill}' put k v && echo >> writes{number}; sleep 0.1; done");
+    let script = format!("while :; do etcdctl put k v && echo >> writes{number}; sleep 0.1; done");
     let mut command = Command::new("sh");
     command.args(["-c", &script]).current_dir(lab.dir.path());
     command
@@ -216,6 +221,7 @@ fn writer(lab: &Lab, number: u8) -> Process {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn interactive_lab_cuts_off_one_instance_and_reports_a_verdict() {
     let lab = Lab::start(&["--instances=2", "--patience-s=1", LENIENT]).await;
     let _writers = [1, 2].map(|number| writer(&lab, number));
@@ -238,18 +244,19 @@ async fn interactive_lab_cuts_off_one_instance_and_reports_a_verdict() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn write_dropped_by_the_labs_lose_request_fault_is_applied_only_when_retried() {
     let lab = Lab::start(&["--instances=2"]).await;
     let _writer = writer(&lab, 1);
     eventually("the fault", async || lab.order("fault lose-request 1 --duration-ms=600000")).await;
-    let mut put = Command::new(env!("CARGO_BIN_EXE_raft-drill"));
+    let mut put = Command::new("etcdctl");
     put.args(["put", "job", "done", "--endpoints", &lab.endpoints[0]]).env("LAB_INSTANCE", "1");
-    let first = put.output().expect("raft-drill is built");
+    let first = put.output().expect("etcdctl is installed");
     assert!(!first.status.success(), "{first:?}");
     let reader = Client::new(1, &lab.endpoints[0], &lab.endpoints[0]);
     assert_eq!(reader.sure_value("job").await, None);
     eventually("the retry", async || {
-        let retry = put.output().expect("raft-drill is built");
+        let retry = put.output().expect("etcdctl is installed");
         retry.status.success().then_some(()).ok_or_else(|| format!("{retry:?}"))
     })
     .await;

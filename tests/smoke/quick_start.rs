@@ -2,19 +2,13 @@
 
 use std::process::Command;
 
-use harness::{Cluster, Options, eventually, programs};
+use harness::{Cluster, Options, eventually};
 
 /// The output of a command that must succeed.
 fn printed(command: &mut Command) -> String {
     let output = command.output().expect("the program is built");
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-/// Runs `raft-drill` against member `id`.
-fn drill(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
-    let endpoint = &cluster.member(id).client_addr;
-    printed(Command::new(programs::drill()).args(words).args(["--endpoints", endpoint]))
 }
 
 async fn node1_leads(cluster: &mut Cluster) -> u64 {
@@ -33,18 +27,16 @@ async fn quick_start_key_is_readable_under_a_new_leader_after_node1_stops() {
         cluster.member(id).start();
     }
     let term = node1_leads(&mut cluster).await;
-    assert_eq!(drill(&mut cluster, 2, &["leader"]), format!("node1 leads in term {term}"));
-    assert_eq!(drill(&mut cluster, 1, &["put", "greeting", "hello"]), "OK");
+    assert_eq!(printed(cluster.member(1).command().args(["health", "leader"])), "SERVING");
+    cluster.client(1).surely_put("greeting", "hello").await;
 
     cluster.stop(1).await;
     let next = cluster.settled().await;
     assert!(next.id != 1 && next.term > term, "{next:?} followed term {term}");
-    let leads = format!("node{} leads in term {}", next.id, next.term);
-    assert_eq!(drill(&mut cluster, 2, &["leader"]), leads);
     for id in [2, 3] {
         assert_eq!(printed(cluster.member(id).command().arg("health")), "SERVING");
     }
-    assert_eq!(drill(&mut cluster, 3, &["get", "greeting"]), "hello");
+    assert_eq!(cluster.client(3).sure_value("greeting").await, Some(b"hello".to_vec()));
 
     cluster.restart(1);
     assert!(node1_leads(&mut cluster).await > next.term);

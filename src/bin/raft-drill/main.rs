@@ -16,7 +16,6 @@
 //! for a valid result).
 
 mod benchmarks;
-mod client;
 mod drills;
 mod lab;
 mod shared;
@@ -24,7 +23,7 @@ mod shared;
 use benchmarks::{bulk, echo, idle, leases, load, summary, watch, watchers};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use drills::{failover, game_day, probe};
-use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints, variable};
+use raft_node::cli::client::{TlsFlags, parse_endpoints, variable};
 use shared::cluster::member::Member;
 use shared::verdict::{RunError, USAGE};
 use shared::{grpc, output};
@@ -53,12 +52,6 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Write one key
-    Put(client::PutArgs),
-    /// Print the value of one key
-    Get(client::GetArgs),
-    /// Print which member leads, and in which term
-    Leader(Connection),
     /// Closed-loop load: operations per second, latency percentiles, errors
     Load(load::LoadArgs),
     /// Write and read at every member all the time: gaps, lost writes, stale reads
@@ -107,7 +100,6 @@ enum Command {
 fn configure_tls(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), String> {
     let endpoints = matches.subcommand().and_then(|(_, of)| of.try_get_raw("endpoints").ok()?);
     let dialling = match (command, endpoints) {
-        (Command::Put(_) | Command::Get(_) | Command::Leader(_), _) => None,
         (Command::Lab(_), _) if tls.cacert.is_some() => Err(
             "the lab makes its own certificates: give --tls in place of --cacert, --cert and --key",
         )?,
@@ -137,9 +129,6 @@ fn main() -> ExitCode {
         return ExitCode::from(USAGE);
     }
     let outcome = match command {
-        Command::Put(args) => client::put(args).map_err(RunError::from),
-        Command::Get(args) => client::get(args).map_err(RunError::from),
-        Command::Leader(args) => client::leader(&args).map_err(RunError::from),
         Command::Load(args) => load::run(&args).map_err(RunError::from),
         Command::Probe(args) => probe::run(&args),
         Command::Drill(args) => failover::run(&args),
@@ -207,9 +196,6 @@ mod tests {
     fn every_command_has_default_endpoints() {
         for words in [
             &["load", "put"][..],
-            &["put", "key", "value"],
-            &["get", "key"],
-            &["leader"],
             &["probe"],
             &["drill", "stop"],
             &["game-day"],

@@ -42,7 +42,9 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     let refused =
         typed(without_certificate, &certificates, &[]).expect_err("a client needs a certificate");
     assert!(!refused.contains("took longer"), "{refused}");
-    let wrong_ca = docker(&["exec", "node2", "raft-drill", "leader", "--cacert=/tls/peer/ca.pem"]);
+    let endpoint = "--endpoints=127.0.0.1:2379";
+    let wrong_ca =
+        docker(&["exec", "node2", "raft-node", "health", endpoint, "--cacert=/tls/peer/ca.pem"]);
     assert!(wrong_ca.expect_err("the member is not verified").contains("Check --cacert"));
 
     let of_all = TUTORIAL.lines().find(|line| line.ends_with(" endpoint health"));

@@ -85,7 +85,7 @@ pub async fn tool_of_the_image(containers: &Containers) {
     // Use a member's host name, to check that name resolution works in the image.
     let save = "etcdctl --endpoints=node2:2379 snapshot save /dev/shm/saved.db";
     let status = "etcdutl snapshot status /dev/shm/saved.db";
-    for command in [save, status, "raft-drill put k v", "raft-drill get k", "raft-drill leader"] {
+    for command in [save, status] {
         typed(&format!("docker exec node1 {command}"), Path::new("/"), &[]).expect(command);
     }
 }
