@@ -180,7 +180,7 @@ pub fn run(dir: &TempDir, options: &[&str], script: &str) -> Output {
     let script = format!("{PUT}; {script}");
     let mut command = lab::command(dir.path());
     command.arg("run").args(options);
-    for (name, value) in [("--patience-s", "1"), ("--scenario", "client-delay")] {
+    for (name, value) in [("--recovery-timeout-s", "1"), ("--scenario", "client-delay")] {
         if !options.iter().any(|option| option.starts_with(name)) {
             command.args([name, value]);
         }
@@ -280,7 +280,10 @@ fn lab_minimises_a_failing_scenario_to_a_single_fault() {
     let printed =
         judged(&options, script, 1, "FAILED not-ready: the application, at fault 1, reset");
     let (_, repeat) = printed.split_once("This command reproduced the finding:").expect(&printed);
-    assert!(repeat.contains("rm started' --patience-s 1 --scenario reset -- sh -c"), "{repeat}");
+    assert!(
+        repeat.contains("rm started' --recovery-timeout-s 1 --scenario reset -- sh -c"),
+        "{repeat}"
+    );
 }
 
 #[tokio::test]

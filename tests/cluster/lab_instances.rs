@@ -120,7 +120,7 @@ fn read_that_prints_no_numbers_ends_the_run_before_the_first_fault() {
 #[ignore = "needs etcdctl"]
 async fn leader_that_the_user_kills_is_a_tested_failover_and_starts_again() {
     let script = format!("{PUT}; echo >> starts; {ELECTION}");
-    let options = ["--instances=2", "--patience-s=1", &write_to("orders"), READ];
+    let options = ["--instances=2", "--recovery-timeout-s=1", &write_to("orders"), READ];
     let lab =
         Lab::run(&[&options[..], &["--scenario=none", "--", "sh", "-c", &script]].concat()).await;
     eventually("the start", async || match &lab.state().await["awaited"] {
@@ -223,7 +223,7 @@ fn writer(lab: &Lab, number: u8) -> Process {
 #[tokio::test]
 #[ignore = "needs etcdctl"]
 async fn interactive_lab_cuts_off_one_instance_and_reports_a_verdict() {
-    let lab = Lab::start(&["--instances=2", "--patience-s=1", LENIENT]).await;
+    let lab = Lab::start(&["--instances=2", "--recovery-timeout-s=1", LENIENT]).await;
     let _writers = [1, 2].map(|number| writer(&lab, number));
     grows(&lab, "writes1", 1).await;
     eventually("the fault", async || lab.order("fault cut-off 1 --duration-ms=600000")).await;

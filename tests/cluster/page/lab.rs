@@ -48,7 +48,7 @@ async fn lab_page_shows_an_applications_watch_and_the_resulting_finding() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
 async fn lab_page_shows_a_failed_application_instance_as_down_and_failed() {
-    let options = ["--ready=test ! -e broken", "--leads=true", "--patience-s=1"];
+    let options = ["--ready=test ! -e broken", "--leads=true", "--recovery-timeout-s=1"];
     let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&options));
     browser.open(&lab.addr, "").await;
     let create = r#"{"create_request":{"key":"YQ=="}}"#;

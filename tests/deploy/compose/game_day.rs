@@ -14,7 +14,7 @@ const COMPOSE_FILE: &str = include_str!("../../../docker-compose.yml");
 const STEPS: [&str; 11] = [
     "stop",
     "kill",
-    "pause",
+    "freeze",
     "partition",
     "one-way",
     "slow-disk",

@@ -21,20 +21,16 @@ pub enum Kind {
     /// The member crashes, and starts again
     Kill,
     /// The member hangs, with its connections open
-    #[value(alias = "pause")]
-    #[serde(alias = "pause")]
     Freeze,
     /// The member crashes, and starts again with an empty disk
     LoseDisk,
-    /// The member transfers leadership, or gets it if a follower (alias: transfer-leadership)
-    #[value(name = "hand-over", alias = "transfer-leadership")]
-    #[serde(rename = "hand-over", alias = "transfer-leadership")]
+    /// The member transfers leadership, or gets it if a follower
+    #[value(name = "hand-over")]
+    #[serde(rename = "hand-over")]
     TransferLeadership,
     /// All members crash, and start again after a long time
     Outage,
     /// The member is cut off from the others; clients still reach it
-    #[value(alias = "disconnect")]
-    #[serde(alias = "disconnect")]
     Partition,
     /// The member can send to the others, but not receive
     OneWay,
@@ -414,24 +410,15 @@ mod tests {
     fn lab_and_game_day_accept_the_failover_drills_names_for_the_faults_they_share() {
         let shared = control::Fault::value_variants().iter();
         for fault in shared.filter(|fault| **fault != control::Fault::SlowDisk) {
-            for name in fault.to_possible_value().unwrap().get_name_and_aliases() {
-                assert_eq!(Kind::from_str(name, false).unwrap().name(), fault.name());
-                assert!(serde_json::from_value::<Kind>(name.into()).is_ok(), "{name}");
-                assert!(
-                    crate::drills::game_day::step::Step::from_str(name, false).is_ok(),
-                    "{name}"
-                );
-            }
+            let name = fault.name();
+            assert_eq!(Kind::from_str(&name, false).unwrap().name(), name);
+            assert!(serde_json::from_value::<Kind>(json!(name)).is_ok(), "{name}");
+            assert!(crate::drills::game_day::step::Step::from_str(&name, false).is_ok(), "{name}");
         }
     }
 
     #[test]
     fn transfer_leadership_fault_is_serialised_under_the_name_hand_over() {
-        for name in ["hand-over", "transfer-leadership"] {
-            assert_eq!(Kind::from_str(name, false), Ok(Kind::TransferLeadership));
-            let request: Request = serde_json::from_value(json!({"kind": name})).unwrap();
-            assert_eq!(request.kind, Kind::TransferLeadership);
-        }
         assert_eq!(Kind::TransferLeadership.name(), "hand-over");
         assert_eq!(json!(Kind::TransferLeadership), "hand-over");
     }

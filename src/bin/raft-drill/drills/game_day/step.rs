@@ -14,11 +14,8 @@ pub enum Step {
     /// docker kill, docker start
     Kill,
     /// docker pause, docker unpause
-    #[value(alias = "pause")]
-    #[serde(rename = "pause")]
     Freeze,
     /// Cut off from the other members, while clients still reach it
-    #[value(alias = "disconnect")]
     Partition,
     /// Can send to the other members, but not receive
     OneWay,

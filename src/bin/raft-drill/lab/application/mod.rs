@@ -42,7 +42,6 @@ pub struct ApplicationArgs {
     pub read: Option<Probe>,
     /// How long a client may take to recover; the long faults last 5 s more
     #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
-    #[arg(visible_alias = "patience-s")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     recovery_timeout_s: u64,
     /// Fail the run if a successor takes longer to replace a leader that a fault has hit
@@ -187,14 +186,6 @@ mod tests {
             let cli = Cli::try_parse_from(["lab", "--instances=2", "--leads", url]).unwrap();
             let application = ApplicationArgs { has_containers, ..cli.application };
             assert_eq!(application.check().is_ok(), is_valid, "{url}, {has_containers}");
-        }
-    }
-
-    #[test]
-    fn recovery_timeout_is_set_by_its_flag_and_by_the_alias() {
-        for flag in ["--recovery-timeout-s", "--patience-s"] {
-            let cli = Cli::try_parse_from(["lab", flag, "7"]).unwrap();
-            assert_eq!(cli.application.recovery_timeout_s, 7, "{flag}");
         }
     }
 }

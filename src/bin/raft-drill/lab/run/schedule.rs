@@ -359,13 +359,6 @@ mod tests {
     }
 
     #[test]
-    fn scenario_accepts_hand_over_as_a_synonym_of_transfer_leadership() {
-        let faults = planned("transfer-leadership:node2", 1);
-        assert_eq!(faults[0].kind, Kind::TransferLeadership);
-        assert_eq!(faults, planned("hand-over:node2", 1));
-    }
-
-    #[test]
     fn only_one_of_two_scheduled_kill_faults_lasts_longer_than_the_recovery_timeout() {
         let is_long = |fault: &&Request| fault.planned_ms > Some(11_000);
         assert_eq!(planned("kill,kill,stop", 1).iter().filter(is_long).count(), 1);
@@ -395,7 +388,7 @@ mod tests {
     #[test]
     fn scenario_parser_accepts_valid_steps_and_rejects_invalid_ones() {
         let count = |name: &str| name.parse::<Scenario>().map(|scenario| scenario.steps.len()).ok();
-        let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
+        let names = ["clients", "kill,kill:node2", "protocol,freeze", "outage:all", "instances"];
         assert_eq!(names.map(count), [3, 2, 6, 1, 10].map(Some));
         assert_eq!(count("none"), Some(0));
         let wrong = "kill,all-of-it  kill: kill:all outage:node1 usual:leader usual:5s none,kill \

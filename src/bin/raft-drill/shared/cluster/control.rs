@@ -4,8 +4,7 @@
 use crate::shared::grpc::Endpoint;
 use clap::ValueEnum;
 
-/// A fault of one member, named as in the lab. JSON reports use the aliases `pause` and
-/// `disconnect`, because programs rely on those names.
+/// A fault of one member, named as in the lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
@@ -14,12 +13,8 @@ pub enum Fault {
     /// Crash: docker kill, SIGKILL
     Kill,
     /// Frozen, its connections open: docker pause, SIGSTOP
-    #[value(alias = "pause")]
-    #[serde(rename = "pause")]
     Freeze,
     /// Cut off from the other members while its clients still reach it (docker only)
-    #[value(alias = "disconnect")]
-    #[serde(rename = "disconnect")]
     Partition,
     /// Can send to the other members, but not receive (docker on this Linux host, as root)
     OneWay,
