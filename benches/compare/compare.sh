@@ -299,7 +299,7 @@ measure_floors() {
 measure_failover() {
   local fault binary=$raft gap_ms
   [[ $system == raft-node ]] || binary=$(etcd_binary)
-  for fault in stop kill pause; do
+  for fault in stop kill freeze; do
     gap_ms=$("$drill" drill "$fault" --processes --system "$system" --binary "$binary" --rounds 1 \
       --json | sed 's/.*"gap_ms":\([0-9.]*\).*/\1/') || continue
     figure "$fault of the leader" "ms without a write" "$gap_ms"
