@@ -7,7 +7,7 @@
 groups:
   - name: raft-node-cluster
     rules:
-      # A voter counts if it answers and its disk takes writes. Releases before 0.6 lack that gauge.
+      # A voter counts if it answers and its disk takes writes. One that is down has no such gauge.
       - alert: RaftQuorumLost
         expr: >-
           sum by (job) (up{job="raft-node", role!="replica"}

@@ -15,7 +15,7 @@ const [COLUMNS_MIN, COLUMNS_MAX] = [10, 20];
 const COLOURS = 5;
 
 /**
- * The last index of a log. A member of a release before 0.6 reports only its commit index.
+ * The last index of a log. A report whose conditions cannot be read has only the commit index.
  * @param {Report} report
  */
 const endOf = ({ log, commit_index: commit }) => log?.last_index ?? commit;

@@ -94,7 +94,7 @@ function card(cluster, member) {
           ["Running for", report.uptime_ms > 0 ? duration(report.uptime_ms) : "–"],
           ["Version", report.version],
         ]) : [],
-        !!report && !member.learner && ["Leader priority", grouped(report.leader_priority ?? 1)],
+        !!report && !member.learner && ["Leader priority", grouped(report.leader_priority)],
         !!load && ["Connections", grouped(load.connections)],
         !!load && ["Watchers", grouped(load.watches)],
         !!load && ["Leases", grouped(load.leases)],

@@ -34,7 +34,7 @@ import { duration } from "./format.js";
  * @property {boolean} ready
  * @property {boolean} leader_confirmed
  * @property {boolean} shutting_down
- * @property {number} [leader_priority]
+ * @property {number} leader_priority
  * @property {{at_ms: number, term: number, text: string}[]} events
  * @property {{restorable_from_ms: number | null, restorable_to_ms: number | null} | null} archive
  */
