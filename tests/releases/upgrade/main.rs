@@ -6,12 +6,7 @@ mod forced;
 mod logins;
 mod scenarios;
 
-use std::path::PathBuf;
-
-fn previous_release() -> PathBuf {
-    let (name, _) = scenarios::releases().last().expect("a release");
-    scenarios::release(name)
-}
+use scenarios::previous_release;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]

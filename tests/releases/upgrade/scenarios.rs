@@ -1,5 +1,5 @@
-//! Test scenarios for upgrades and downgrades, in which a cluster mixes this release with an
-//! earlier release.
+//! Test scenarios for upgrades and downgrades, in which a cluster mixes this release with the
+//! previous release.
 
 use std::fs;
 use std::path::PathBuf;
@@ -52,15 +52,10 @@ const COMMANDS: [(&str, &str); 25] = [
     ("auth/enable", "{}"),
 ];
 
-/// The name and the commit of each earlier release, oldest first.
-pub fn releases() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let rows = include_str!("../../../.ci/releases").lines().filter(|row| !row.starts_with('#'));
-    rows.filter_map(|row| row.split_once(' ')).map(|(name, commit)| (name, commit.trim()))
-}
-
-/// The binary of the release `name`, which is `$RELEASES/COMMIT/raft-node`.
-pub fn release(name: &str) -> PathBuf {
-    let (_, commit) = releases().find(|row| row.0 == name).expect("a row of .ci/releases");
+/// The binary of the previous release, which is `$RELEASES/COMMIT/raft-node`.
+pub fn previous_release() -> PathBuf {
+    let releases = include_str!("../../../.ci/releases");
+    let commit = releases.split_whitespace().last().expect("a row of .ci/releases");
     let folder = PathBuf::from(std::env::var_os("RELEASES").unwrap_or_default());
     let binary = folder.join(commit).join("raft-node");
     assert!(
@@ -187,7 +182,7 @@ pub async fn emptied_members_are_rebuilt(earlier: PathBuf) {
 }
 
 /// Checks that a member of each release can join through a member of the other. The cluster has a
-/// token, which the earlier release neither sends nor compares.
+/// token, which both releases compare.
 pub async fn members_join_across_releases(earlier: PathBuf) {
     let options = Options::single().env("RAFT_CLUSTER_TOKEN", "blue");
     let (mut cluster, _) = of_the_earlier_release(&earlier, options).await;
