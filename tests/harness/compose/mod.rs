@@ -5,7 +5,7 @@
 //! project of their own, with volumes of their own, and never touch a cluster that they did not
 //! start.
 //!
-//! Without a docker engine, a compose tool or the base images, the tests are ignored with the
+//! Without a docker engine, Compose v2 or the base images, the tests are ignored with the
 //! reason; with `--include-ignored` they then fail. `NODE_IMAGE=name` tests an existing image.
 
 pub mod containers;
