@@ -28,13 +28,20 @@ impl Meeting<'_> {
     ///
     /// A known member is heard only at its listed address. Example: a machine of an earlier trial
     /// boots, and calls as member 1. The real member 1 answers at that member's address.
+    ///
+    /// A forced cluster is heard at the address of any member, and nowhere else. Example: a drill
+    /// forces a copy of member 1's volume on another host. Members 2 and 3 continue.
     pub(super) fn is_witness(&self, settings: &Settings) -> bool {
         let Self { own, sender, asked } = *self;
         mutate!(CallerHeeded => return true);
         let is_heard = asked.is_some() || (own.is_unused && sender.has_history());
-        let is_in_place = self.is_at_listed_address()
-            || !own.has_met(sender.id)
-            || succession::is_forced_from_the_history_of(sender, own);
+        let is_forced = own.has_history() && succession::is_forced_from_the_history_of(sender, own);
+        mutate!(ForcedCopyObeyed if is_forced => return is_heard);
+        let is_in_place = if is_forced {
+            !own.targets.is_empty()
+        } else {
+            self.is_at_listed_address() || !own.has_met(sender.id)
+        };
         // An empty member heeds a peer that can only dial. If it could form a cluster, it heeds all.
         let is_needed = !own.has_history() && (own.knows(sender) || !settings.initial.is_empty());
         is_heard && (is_in_place || is_needed)

@@ -24,21 +24,12 @@ pub(super) fn is_forced_from_the_history_of(forced: &Report, member: &Report) ->
 }
 
 /// Whether `member` has to stop for the forced cluster of `reporter`.
-///
-/// A successor must run at the address of a member, because a forced copy of a volume looks the
-/// same. Example: a drill forces a copy of member 1 on another host. Members 2 and 3 continue.
 pub(super) fn yields_to_force(member: &Report, reporter: &Report) -> bool {
-    let is_elsewhere = member.targets.is_empty();
     if reporter.has_left(member) {
-        let may_be_copy = is_elsewhere && member.has_history() && reporter.was_founded_with(member);
-        mutate!(ForcedCopyObeyed => let may_be_copy = false);
-        !may_be_copy && !is_forced_by_removed_member(reporter, member)
-    } else if member.has_left(reporter) {
-        false
-    } else {
-        (!is_elsewhere && reporter.is_unrecorded_successor_of(member))
-            || yields_to_sibling(member, reporter)
+        return !is_forced_by_removed_member(reporter, member);
     }
+    !member.has_left(reporter)
+        && (reporter.is_unrecorded_successor_of(member) || yields_to_sibling(member, reporter))
 }
 
 /// Whether the `old` cluster has removed the member that created the `forced` cluster. The forced

@@ -231,7 +231,8 @@ impl World {
             && forces(caller).any(|force| forces(target).any(|other| other.from == force.from))
         {
             let is_one_id = caller.settings.cluster_id == target.settings.cluster_id;
-            return do_both_report && (is_one_id || !self.calls(to, at));
+            let lists_caller = target.table.peers.values().any(|of| *of == self.hosts[at].listens);
+            return do_both_report && (is_one_id || !(is_listed && lists_caller));
         }
         // Two clusters that seem unrelated to each other may both keep serving, if both log the
         // contact. Even a restored cluster can seem unrelated to its source, because a backup does
