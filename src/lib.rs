@@ -87,14 +87,3 @@ pub mod app;
 pub mod version;
 
 mod os;
-
-// These re-exports keep the module paths of release 0.1.0 working.
-#[doc(hidden)]
-pub use self::{
-    api::{admin, gateway},
-    handlers as server,
-    net::{address, dial, tls},
-    proto::json_nesting,
-    raft::peer_claim,
-    telemetry::{log_limit, metrics, stages, trace},
-};

@@ -14,8 +14,6 @@ pub const ENABLED: bool = cfg!(testpoints);
 pub const FORM_AT_ONCE: &str = "TEST_FORM_AT_ONCE";
 
 /// Declares an enum of test points, each with a name and a description.
-///
-/// Add a new variant at the end, because the numbers of the variants of 0.1.0 are public API.
 macro_rules! instruments {
     ($(#[$meta:meta])* $type:ident { $($name:ident = $what:literal,)* }) => {
         $(#[$meta])*

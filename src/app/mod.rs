@@ -108,11 +108,3 @@ pub use node::Node;
 pub use run::{run, run_full};
 pub(crate) use stop::Shutdown;
 pub(crate) use supervisor::{GRACEFUL, Presence, State, Supervisor};
-
-// These re-exports keep the module paths of release 0.1.0 working.
-#[doc(hidden)]
-pub use crate::{
-    cli::{health, inspect, version},
-    output::{exit, log},
-    start::StartError,
-};

@@ -228,7 +228,7 @@ impl Assembly<'_> {
                 cluster_id: bootstrap.cluster_id,
                 name: config.node_name.as_str().into(),
             },
-            replica: engine.with_leases(leases).with_sizes(snapshot_bytes, data_bytes).waiting(),
+            engine: engine.with_leases(leases).with_sizes(snapshot_bytes, data_bytes).waiting(),
             inboxes: Inboxes { completions: completed, peers: from_peers, clients: links.requests },
             persister,
             applier,

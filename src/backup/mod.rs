@@ -35,7 +35,3 @@ pub use reader::{Error, Source};
 pub(crate) use reader::{OnDisk, has_hash, hash};
 pub use restore::Backup;
 pub use schema::STORAGE_VERSION;
-
-// Keeps the name that release 0.1.0 exported.
-#[doc(hidden)]
-pub use restore::Backup as Import;

@@ -224,11 +224,6 @@ impl Server {
         }
     }
 
-    #[doc(hidden)]
-    pub async fn give_up_places(self) {
-        self.delete_abandoned_keys().await;
-    }
-
     /// Returns a guard for a waiting call. If the call is cancelled, the guard queues the key of
     /// `claim` for deletion.
     pub(super) fn waiting(&self, claim: Claim) -> Waiting {

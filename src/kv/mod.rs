@@ -117,7 +117,3 @@ pub use types::{
 };
 pub(crate) use watch::SparseChanges;
 pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionReader};
-
-// Aliases that keep the names of release 0.1.0 working.
-#[doc(hidden)]
-pub use self::{auth::Principal as Origin, snapshot::SnapshotLoader as SnapshotImport};

@@ -4,10 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-// This re-export keeps the import path of release 0.1.0 working.
-#[doc(hidden)]
-pub use crate::telemetry::times::UnixClock;
-
 /// The driver counts as hung when it has not completed an iteration for this long.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
 
@@ -171,10 +170,6 @@ pub enum Event<T: Replies> {
 
 /// A callback that passes an engine's summary of its log and membership to another task.
 pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
-
-// Calling the callback consumes it, so its state cannot be observed after a panic.
-impl UnwindSafe for ViewReply {}
-impl RefUnwindSafe for ViewReply {}
 
 impl fmt::Debug for ViewReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

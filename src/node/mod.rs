@@ -50,21 +50,3 @@ pub use status::members::{Member, Members};
 pub use status::timeline::Timeline;
 pub use status::{MatchIndexes, MemberReport, Status, TimelineEvent};
 pub use workers::disk_space::DiskSpace;
-
-// These re-exports keep the import paths of release 0.1.0 working.
-#[doc(hidden)]
-pub use self::{
-    engine as replica,
-    engine::{Engine as Replica, EngineConfig as ReplicaConfig},
-    replay as recovery,
-};
-#[doc(hidden)]
-pub use client::{
-    admission, handle, large_writes, proposal_batcher, read_batcher, reply, reply_batcher,
-};
-#[doc(hidden)]
-pub use engine::{intake, lessor, pending, pending_proposals, pending_reads as reads};
-#[doc(hidden)]
-pub use status::{entry_times, load, members, timeline};
-#[doc(hidden)]
-pub use workers::{applier, disk_space, persister, received, snapshot_stream, snapshotter};

@@ -149,11 +149,3 @@ pub use types::{
     Attributes, Configuration, DirectoryId, Entry, EntryId, HardState, Index, NodeId, Payload,
     PersistSeq, Proposal, RequestId, SnapshotMeta, Term, is_current,
 };
-
-// The paths of release 0.1.0.
-#[cfg(feature = "sim")]
-#[doc(hidden)]
-pub use testing::state_encoding;
-#[cfg(any(test, feature = "sim"))]
-#[doc(hidden)]
-pub use testing::{durable, invariants};

@@ -61,7 +61,3 @@ pub use wal::Wal;
 pub use wal::options::Options;
 pub use wal::reader::{Record, WalReader};
 pub use wal::spare::{SpareJob, SpareSegment};
-
-// Keeps the name that release 0.1.0 exported.
-#[doc(hidden)]
-pub use wal::reader::WalReader as Recovery;

@@ -373,11 +373,6 @@ impl Config {
         }
     }
 
-    #[doc(hidden)]
-    pub fn be_patient(&mut self, election_timeout: Duration) {
-        self.scale_timeouts(election_timeout);
-    }
-
     /// Raises the timeouts for dials, votes and keepalives in line with the longest election
     /// timeout. A long `election_timeout` implies slow round trips, and each of these operations
     /// takes several round trips.

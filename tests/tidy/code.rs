@@ -16,9 +16,6 @@ pub struct Code {
     pub paths: Vec<Path>,
     /// The names of the file's non-private items.
     pub exported: Vec<String>,
-    /// The names that the file re-exports with `#[doc(hidden)]`, to keep old paths working.
-    pub aliases: Vec<String>,
-    has_tests: bool,
     /// The modules that the file declares as `#[cfg(test)] mod name;`.
     test_modules: Vec<String>,
     /// The inline modules around the item that is being visited.
@@ -58,12 +55,7 @@ impl Code {
     fn of(file: &File) -> Self {
         static BY_TEXT: Mutex<BTreeMap<String, Code>> = Mutex::new(BTreeMap::new());
         let mut by_text = BY_TEXT.lock().unwrap_or_else(PoisonError::into_inner);
-        by_text.entry(file.text.clone()).or_insert_with(|| Self::parse(file, false)).clone()
-    }
-
-    /// Parses the whole file, including its tests.
-    pub fn with_tests(file: &File) -> Self {
-        Self::parse(file, true)
+        by_text.entry(file.text.clone()).or_insert_with(|| Self::parse(file)).clone()
     }
 
     /// Returns each library path that this file uses, with its line number. `absolute` converts a
@@ -86,9 +78,9 @@ impl Code {
         self.paths.iter().find(|path| path.imported_as.as_deref() == Some(name))
     }
 
-    fn parse(file: &File, has_tests: bool) -> Self {
+    fn parse(file: &File) -> Self {
         let syntax = syn::parse_file(&file.text);
-        let mut code = Self { has_tests, ..Self::default() };
+        let mut code = Self::default();
         code.visit_file(&syntax.unwrap_or_else(|error| panic!("{}: {error}", file.path)));
         code
     }
@@ -157,7 +149,7 @@ impl<'ast> Visit<'ast> for Code {
             Item::Use(it) => (&it.attrs, None),
             _ => return visit::visit_item(self, item),
         };
-        if !self.has_tests && is_test(attributes) {
+        if is_test(attributes) {
             if let Item::Mod(module) = item {
                 self.test_modules.push(module.ident.to_string());
             }
@@ -170,7 +162,7 @@ impl<'ast> Visit<'ast> for Code {
     }
 
     fn visit_impl_item(&mut self, item: &'ast ImplItem) {
-        if self.has_tests || !matches!(item, ImplItem::Fn(method) if is_test(&method.attrs)) {
+        if !matches!(item, ImplItem::Fn(method) if is_test(&method.attrs)) {
             visit::visit_impl_item(self, item);
         }
     }
@@ -182,12 +174,7 @@ impl<'ast> Visit<'ast> for Code {
     }
 
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
-        let before = self.paths.len();
         self.add_use(&item.tree, &[]);
-        if has_attribute(&item.attrs, "doc", "hidden") {
-            let names = self.paths[before..].iter().filter_map(|path| path.imported_as.clone());
-            self.aliases.extend(names);
-        }
     }
 
     fn visit_path(&mut self, path: &'ast syn::Path) {

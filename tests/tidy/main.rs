@@ -6,7 +6,6 @@
 //! rule, to prove that it still detects them. The rules read files, and do not use the crate.
 //! They leave out what rustfmt and clippy already check, such as the length of functions.
 
-mod aliases;
 mod banned;
 mod code;
 mod cycles;
@@ -52,11 +51,6 @@ fn imports_between_files_have_no_cycle() {
 #[test]
 fn parts_of_raft_drill_do_not_import_each_other() {
     report("the parts of raft-drill", &drill::check(&Tree::read()));
-}
-
-#[test]
-fn project_does_not_use_its_compatibility_aliases() {
-    report("paths that are kept for earlier releases", &aliases::check(&Tree::read()));
 }
 
 #[test]

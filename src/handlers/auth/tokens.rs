@@ -1,6 +1,5 @@
 //! Tokens, which a client sends instead of its password: the cluster's own, or JSON Web Tokens.
 
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
@@ -21,10 +20,6 @@ pub enum Tokens {
     /// No login succeeds and no token is valid, so only certificates identify users.
     None,
 }
-
-// `Tokens` is unwind safe because its trait objects, a clock and a signing key, are only read.
-impl UnwindSafe for Tokens {}
-impl RefUnwindSafe for Tokens {}
 
 impl Tokens {
     /// Tokens signed with the cluster's secret, which expire `ttl` after their last use.

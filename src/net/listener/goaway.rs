@@ -48,10 +48,6 @@ struct Frame {
     written_bytes: watch::Sender<usize>,
 }
 
-// `GoAway` is unwind-safe: its waker and channel hold nothing that a panic could leave half
-// changed.
-impl std::panic::RefUnwindSafe for GoAway {}
-
 impl GoAway {
     /// Records the id of the newest stream. Must be called before hyper reads the stream's headers.
     pub(super) fn set_newest_stream(&self, id: u32) {

@@ -104,8 +104,8 @@ pub struct Identity {
 pub struct DriverParts<D: Disk> {
     /// The identity of this member.
     pub identity: Identity,
-    /// The engine that the loop drives. The field keeps the name that it had in release 0.1.0.
-    pub replica: Engine<ReplyChannels>,
+    /// The engine that the loop drives.
+    pub engine: Engine<ReplyChannels>,
     /// The queues from which the loop reads events.
     pub inboxes: Inboxes,
     /// The log writer. The Raft core's flow control bounds its queue.
@@ -163,8 +163,7 @@ pub struct Driver<S, D: Disk> {
 impl<S: PeerSender, D: Disk> Driver<S, D> {
     /// Creates an event loop that sends its messages through `peer_sender`.
     pub fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
-        let DriverParts { identity, replica: engine, inboxes, persister, applier, ticker, .. } =
-            parts;
+        let DriverParts { identity, engine, inboxes, persister, applier, ticker, .. } = parts;
         let DriverParts { watchdog, status, metrics, disk_space, timeline, .. } = parts;
         let DriverParts { entry_times, large_writes, confirm_ticks, .. } = parts;
         let tick = ticker.length();

@@ -553,7 +553,3 @@ impl<T: Replies> Engine<T> {
         }
     }
 }
-
-// These aliases keep the type names of release 0.1.0 working.
-#[doc(hidden)]
-pub use self::{Engine as Replica, EngineConfig as ReplicaConfig};

@@ -27,10 +27,6 @@ mod feed;
 #[cfg(test)]
 mod tests;
 
-// These aliases keep the names of release 0.1.0 working.
-#[doc(hidden)]
-pub use self::{Replayed as Recovered, replay as recover};
-
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// A member as read from its data directory.

@@ -17,7 +17,6 @@ mod peers;
 mod quota;
 mod rules;
 
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,9 +108,6 @@ struct Shared {
     refused: Notify,
     peers: std::sync::Mutex<Peers>,
 }
-
-// The two asynchronous locks guard no data, so a panic leaves nothing half changed in them.
-impl RefUnwindSafe for Shared {}
 
 impl Space {
     pub(crate) fn new(quota: Quota, figures: StoreFigures) -> Self {

@@ -9,10 +9,6 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::kv::{self, Machine, SnapshotCursor, SnapshotLoader};
 use crate::os::sync::RwLockExt;
 
-// This alias keeps the name of release 0.1.0 working.
-#[doc(hidden)]
-pub use self::Loader as Import;
-
 /// About how many bytes are read each time the store is locked.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 

@@ -11,7 +11,3 @@ pub use life::Life;
 pub use model::{Model, command, reopen};
 pub use rng::Rng;
 pub use sim_disk::{Fault, SimDisk, SimFile, SimLock};
-
-// Keeps the name that release 0.1.0 exported.
-#[doc(hidden)]
-pub use model::reopen as recover;

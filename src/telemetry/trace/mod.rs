@@ -29,10 +29,6 @@ use context::Caller;
 pub use exporter::{AskMembers, Exporter};
 pub use spans::{MemberTimes, Reporter};
 
-// Release 0.1.0 exported `Reporter` as `Origin`. The alias is kept for compatibility.
-#[doc(hidden)]
-pub use spans::Reporter as Origin;
-
 /// Maximum number of finished calls queued for the exporter.
 const QUEUE_MAX: usize = 1024;
 

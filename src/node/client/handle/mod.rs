@@ -2,7 +2,6 @@
 
 mod status;
 
-use std::panic::catch_unwind;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
@@ -86,9 +85,6 @@ pub struct Handle<S = SharedStore> {
     drain: Arc<Drain>,
     created: Instant,
 }
-
-// Checks at compile time that a handle is unwind safe, as it has been since release 0.1.0.
-const _: fn(Handle) = |handle| drop(catch_unwind(move || drop(handle)));
 
 impl Handle {
     /// Creates a handle that sends its requests to the driver through `requests`.
