@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_node::config::NodeConfig;
+use raft_node::config::Config;
 use raft_node::etcd::launcher::{self, Launch};
 use raft_node::output::{exit, log};
 use raft_node::{app, cli, version};
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
     if !arguments.is_empty() {
         return cli::run(&arguments);
     }
-    match NodeConfig::from_env() {
+    match Config::from_env() {
         Ok(config) => run(&config),
         Err(faults) => refuse(exit::CONFIGURATION, &faults.to_string()),
     }
@@ -63,16 +63,16 @@ fn refuse(code: u8, why: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn run(config: &NodeConfig) -> ExitCode {
+fn run(config: &Config) -> ExitCode {
     let outputs = match log::Outputs::open(config) {
         Ok(outputs) => outputs,
         Err(why) => return refuse(exit::CONFIGURATION, &why),
     };
-    if let Err(error) = log::start_on(config, outputs) {
+    if let Err(error) = log::start(config, outputs) {
         return refuse(exit::BUG, &error.to_string());
     }
     exit::assertions_end_the_process();
-    let code = app::run_full(config);
+    let code = app::run(config);
     log::flush();
     code
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::handlers::{Divergence, Server};
 use crate::node::survey::Participation;
 use crate::node::{Event, Handle};
@@ -26,7 +26,7 @@ const ALARM_MESSAGE: &str = "this member's data differs from the majority's (ala
 /// Starts the task that compares this member's data with the other members' data.
 pub(super) fn start(
     runtime: &Runtime,
-    config: &NodeConfig,
+    config: &Config,
     identity: &Identity,
     server: Server,
     disk: RealDisk,

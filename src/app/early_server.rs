@@ -15,7 +15,7 @@ use tracing::warn;
 
 use crate::api::{self, admin};
 use crate::app::tasks::metrics_port;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::handlers;
 use crate::node::clock::Watchdog;
 use crate::node::{Event, Handle, Member, Reply, ReplyChannels, RequestError};
@@ -69,7 +69,7 @@ impl Phase {
     }
 
     /// What the member does in this phase, worded as a sentence without its subject.
-    fn activity(self, config: &NodeConfig) -> &'static str {
+    fn activity(self, config: &Config) -> &'static str {
         match self {
             Self::Identify if config.etcd_data_dir.is_some() => {
                 "imports etcd's data, or waits for the other members to report this member's id \
@@ -93,7 +93,7 @@ impl EarlyServer {
     /// Starts the server for `phase`. An embedded member gets no server, because the embedding
     /// program waits until the start is complete.
     pub(super) fn start(
-        config: &NodeConfig,
+        config: &Config,
         security: &Security,
         host: &Host,
         listeners: Option<&ClientListeners>,
@@ -140,7 +140,7 @@ impl Drop for EarlyServer {
 }
 
 struct Parts {
-    config: NodeConfig,
+    config: Config,
     security: Security,
     listeners: ClientListeners,
     phase: Phase,

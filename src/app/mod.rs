@@ -105,6 +105,6 @@ mod workers;
 
 pub use check::check;
 pub use node::Node;
-pub use run::{run, run_full};
+pub use run::run;
 pub(crate) use stop::Shutdown;
 pub(crate) use supervisor::{GRACEFUL, Presence, State, Supervisor};

@@ -8,7 +8,7 @@ use std::sync::{Arc, RwLock};
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::kv::Machine;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
@@ -83,7 +83,7 @@ struct Links {
 
 /// The inputs that all steps of assembling a node share.
 struct Assembly<'a> {
-    config: &'a NodeConfig,
+    config: &'a Config,
     identity: &'a Identity,
     security: &'a Security,
     host: &'a Host,
@@ -289,7 +289,7 @@ impl Assembly<'_> {
 
 impl Node {
     pub(super) fn assemble(
-        config: &NodeConfig,
+        config: &Config,
         security: &Security,
         start: &mut Start<RealPlatform>,
         cluster: Bootstrap,

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::replay;
 use crate::raft::NodeId;
@@ -25,7 +25,7 @@ const LATER_RELEASE: &str = "Start the release that wrote the data, or a later o
 /// The member's settings that are needed to tell the operator how to fix an error.
 #[derive(Clone, Debug)]
 pub(crate) struct Remedies {
-    config: Arc<NodeConfig>,
+    config: Arc<Config>,
     id: NodeId,
     /// The outermost directory that the member writes to: etcd's data directory if it contains the
     /// member's directory, otherwise the member's directory.
@@ -35,7 +35,7 @@ pub(crate) struct Remedies {
 }
 
 impl Remedies {
-    pub(super) fn new(config: &NodeConfig, identity: &Identity) -> Self {
+    pub(super) fn new(config: &Config, identity: &Identity) -> Self {
         let directory = config.data_dir.clone();
         let others = identity.others.clone();
         let outer = config.etcd_data_dir.as_ref().filter(|outer| directory.starts_with(outer));
@@ -151,7 +151,7 @@ mod tests {
             ("RAFT_DATA_DIR", "/data"),
             ("RAFT_CLUSTER_TOKEN", "token"),
         ];
-        let config = NodeConfig::from_pairs(environment).expect("a valid configuration");
+        let config = Config::from_pairs(environment).expect("a valid configuration");
         Remedies::new(&config, &Identity::configured(&config))
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::Members;
 use crate::os::sync::MutexExt;
 use crate::raft::NodeId;
@@ -76,7 +76,7 @@ impl Seen {
 }
 
 impl RoundTrips {
-    pub(super) fn new(config: &NodeConfig, local_id: NodeId, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(config: &Config, local_id: NodeId, metrics: Arc<Metrics>) -> Self {
         let election_timeout_min = Duration::from_millis(config.election_timeout_min_ms);
         Self { local_id, metrics, election_timeout_min, seen: Mutex::new(Seen::new()) }
     }

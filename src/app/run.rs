@@ -7,9 +7,9 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 
 use crate::app::tasks::memory;
-use crate::config::{Config, NodeConfig};
+use crate::config::Config;
 use crate::net::listener::raise_descriptor_limit;
-use crate::output::{exit, log};
+use crate::output::exit;
 use crate::start::cause::Cause;
 use crate::start::file_system::RealFileSystem;
 use crate::start::{Identity, StartError, pod, security};
@@ -22,20 +22,8 @@ use super::signals::Signals;
 use super::starter::{Abort, Starter, Wait};
 use super::tasks::fencing::{RETRY_NOTICE, StopReason, UnwrittenFence};
 
-/// Like [`run_full`], but fails if a variable is set that `Config` cannot represent.
-pub fn run(config: &Config) -> ExitCode {
-    match NodeConfig::of_view(config) {
-        Ok(config) => run_full(&config),
-        // Print to stderr, because the caller might not have set up logging.
-        Err(why) => {
-            log::print(&mut std::io::stderr(), &why);
-            ExitCode::from(exit::CONFIGURATION)
-        }
-    }
-}
-
 /// Runs a node until a signal stops it, or the cluster has removed it.
-pub fn run_full(config: &NodeConfig) -> ExitCode {
+pub fn run(config: &Config) -> ExitCode {
     info!(
         version = VERSIONS.node,
         commit = crate::version::commit(),
@@ -129,7 +117,7 @@ fn exit_once_fenced(
     }
 }
 
-fn fatal(config: &NodeConfig, identity: &Identity, error: &StartError) -> ! {
+fn fatal(config: &Config, identity: &Identity, error: &StartError) -> ! {
     let why = match error {
         StartError::Security(faults) => {
             let (others, last) = faults.rsplit_once('\n').unwrap_or(("", faults));

@@ -18,7 +18,7 @@ use crate::api;
 use crate::api::ClientConnection;
 use crate::api::admin;
 use crate::api::gateway;
-use crate::config::{AutoCompaction, Endpoint, NodeConfig};
+use crate::config::{AutoCompaction, Config, Endpoint};
 use crate::handlers;
 use crate::net::dial;
 use crate::net::listener::{
@@ -103,7 +103,7 @@ pub(super) struct Consensus {
 
 impl Consensus {
     pub(super) fn start(
-        config: &NodeConfig,
+        config: &Config,
         identity: &Identity,
         listeners: Vec<TcpListener>,
         handle: &Handle,
@@ -192,7 +192,7 @@ impl Consensus {
 }
 
 /// Returns a function that tells by how much late heartbeats have lengthened the election timeout.
-fn lateness(config: &NodeConfig, metrics: &Metrics) -> impl Fn() -> Duration + use<> {
+fn lateness(config: &Config, metrics: &Metrics) -> impl Fn() -> Duration + use<> {
     let in_force = metrics.election_timeout_seconds.clone();
     let configured = Duration::from_millis(config.election_timeout_min_ms);
     move || Duration::from_secs_f64(in_force.get()).saturating_sub(configured)
@@ -209,7 +209,7 @@ async fn disconnect(transport: &transport::Transport, lateness: Duration) {
 
 /// The settings of the transport.
 fn transport_config(
-    config: &NodeConfig,
+    config: &Config,
     identity: &Identity,
     cluster_id: u64,
     network: &Network,
@@ -238,7 +238,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn start(
-        config: &NodeConfig,
+        config: &Config,
         identity: &Identity,
         listeners: ClientListeners,
         handle: &Handle,
@@ -379,14 +379,14 @@ impl Clients {
     }
 }
 
-fn call_logs(config: &NodeConfig, traces: Option<Tracer>) -> Result<api::CallLogs, StartError> {
+fn call_logs(config: &Config, traces: Option<Tracer>) -> Result<api::CallLogs, StartError> {
     let slow = config.slow_request_ms;
     let slow = (slow > 0).then(|| api::SlowLog::new(Duration::from_millis(slow)));
     Ok(api::CallLogs { audit: authentication::audit_log(config)?, slow, traces })
 }
 
 /// The JSON routes: etcd's gateway and the console's API. Empty if the gateway is off.
-pub(super) fn json_routes(config: &NodeConfig, calls: api::Multiplexer) -> axum::Router {
+pub(super) fn json_routes(config: &Config, calls: api::Multiplexer) -> axum::Router {
     if !config.has_gateway {
         return axum::Router::new();
     }
@@ -397,7 +397,7 @@ pub(super) fn json_routes(config: &NodeConfig, calls: api::Multiplexer) -> axum:
 /// Creates the stream of incoming client connections, with the configured limits and TLS.
 pub(super) fn client_port(
     runtime: &Runtime,
-    config: &NodeConfig,
+    config: &Config,
     sockets: Vec<(Socket, Encryption)>,
     metrics: &Metrics,
     security: &Security,
@@ -422,7 +422,7 @@ pub(super) fn client_port(
 
 /// Starts the memory guard, except for an embedded member, which shares the memory of its process.
 fn guard_memory(
-    config: &NodeConfig,
+    config: &Config,
     port: &Incoming<ClientConnection>,
     operations: &handlers::Server,
     host: &Host,
@@ -433,7 +433,7 @@ fn guard_memory(
 
 fn start_server_tasks(
     runtime: &Runtime,
-    config: &NodeConfig,
+    config: &Config,
     operations: &handlers::Server,
     metrics: &Metrics,
 ) {
@@ -468,7 +468,7 @@ fn start_batchers(
 }
 
 /// Creates the memory limit for large responses, and starts the thread that sorts and frees them.
-fn response_memory(config: &NodeConfig) -> Result<handlers::ResponseMemory, SystemError> {
+fn response_memory(config: &Config) -> Result<handlers::ResponseMemory, SystemError> {
     let (work, to_do) = thread_channel::sync_channel::<handlers::Work>(RESPONSE_WORK_MAX);
     // The thread ends when the services drop the sending end of the channel.
     start_thread("responses", move || {
@@ -513,7 +513,7 @@ impl Addresses {
         self.clients.into_iter().map(|(address, _)| address).collect()
     }
 
-    fn log(&self, config: &NodeConfig, identity: &Identity) {
+    fn log(&self, config: &Config, identity: &Identity) {
         for (address, tls) in &self.clients[1..] {
             info!(%address, tls, "also listening for clients");
         }
@@ -531,7 +531,7 @@ impl Addresses {
 }
 
 /// How much history automatic compaction keeps, if the operator has turned it on.
-fn retention(config: &NodeConfig) -> Option<handlers::Retention> {
+fn retention(config: &Config) -> Option<handlers::Retention> {
     match config.auto_compaction {
         AutoCompaction::Off => None,
         AutoCompaction::Period(period) => Some(handlers::Retention::Period(period)),
@@ -539,7 +539,7 @@ fn retention(config: &NodeConfig) -> Option<handlers::Retention> {
     }
 }
 
-pub(super) fn schemes(config: &NodeConfig) -> api::Schemes {
+pub(super) fn schemes(config: &Config) -> api::Schemes {
     api::Schemes {
         peers: api::Scheme::of(config.peer_tls.is_some()),
         clients: api::Scheme::of(config.client_tls.is_some()),
@@ -548,8 +548,8 @@ pub(super) fn schemes(config: &NodeConfig) -> api::Schemes {
 
 /// The host names by which browsers may call this member: its own, and those that the operator
 /// lists.
-pub(super) fn allowed_names(config: &NodeConfig) -> api::Names {
-    let NodeConfig { allowed_origins, plain_http_hosts, .. } = config;
+pub(super) fn allowed_names(config: &Config) -> api::Names {
+    let Config { allowed_origins, plain_http_hosts, .. } = config;
     api::Names::new(config.client_advertise.host(), &config.allowed_hosts)
         .narrowed(allowed_origins.clone(), plain_http_hosts.clone())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::api;
 use crate::api::admin;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
 use crate::node::status::log_terms::TermStarts;
 use crate::node::{
@@ -48,11 +48,7 @@ const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
 const LOSS_DELAY: Duration = Duration::from_millis(20);
 
 /// All members whose addresses are known without reading the Raft log, including this node.
-pub(super) fn members(
-    config: &NodeConfig,
-    identity: &Identity,
-    bootstrap: &Bootstrap,
-) -> Vec<Member> {
+pub(super) fn members(config: &Config, identity: &Identity, bootstrap: &Bootstrap) -> Vec<Member> {
     let local = Member {
         id: identity.node_id(),
         name: config.node_name.clone(),
@@ -77,7 +73,7 @@ pub(super) fn members(
 
 /// The members' peer addresses, as far as they are known without reading the Raft log.
 fn addresses(
-    config: &NodeConfig,
+    config: &Config,
     identity: &Identity,
     bootstrap: &Bootstrap,
 ) -> BTreeMap<NodeId, String> {
@@ -88,7 +84,7 @@ fn addresses(
 }
 
 /// The metrics, with their constant values for this member.
-pub(super) fn new_metrics(config: &NodeConfig, id: NodeId) -> Metrics {
+pub(super) fn new_metrics(config: &Config, id: NodeId) -> Metrics {
     let constants = metrics::Constants {
         server_id: format!("{:x}", id.get()),
         server_version: api::VERSION,
@@ -100,17 +96,17 @@ pub(super) fn new_metrics(config: &NodeConfig, id: NodeId) -> Metrics {
 }
 
 /// The addresses that the operator has set to override those in the log.
-fn overrides(config: &NodeConfig) -> BTreeMap<NodeId, String> {
+fn overrides(config: &Config) -> BTreeMap<NodeId, String> {
     let overrides = config.peer_overrides.iter();
     overrides.map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
 }
 
-pub(super) fn tick(config: &NodeConfig) -> Duration {
+pub(super) fn tick(config: &Config) -> Duration {
     driver::tick_length(Duration::from_millis(config.heartbeat_interval_ms))
 }
 
 pub(super) fn engine_config(
-    config: &NodeConfig,
+    config: &Config,
     identity: &Identity,
     bootstrap: &Bootstrap,
     directory_id: DirectoryId,
@@ -162,11 +158,11 @@ pub(super) fn engine_config(
 }
 
 /// The memory budget for this member's in-flight writes.
-pub(super) fn write_memory_bytes(config: &NodeConfig) -> usize {
+pub(super) fn write_memory_bytes(config: &Config) -> usize {
     config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
 }
 
-pub(super) fn limits(config: &NodeConfig) -> Limits {
+pub(super) fn limits(config: &Config) -> Limits {
     Limits {
         request_bytes_max: config.max_request_bytes,
         quota_bytes: config.quota_bytes,
@@ -174,7 +170,7 @@ pub(super) fn limits(config: &NodeConfig) -> Limits {
     }
 }
 
-pub(super) fn first_status(config: &NodeConfig, node_id: NodeId, cluster_id: u64) -> Status {
+pub(super) fn first_status(config: &Config, node_id: NodeId, cluster_id: u64) -> Status {
     Status {
         node_id,
         cluster_id,
@@ -219,7 +215,7 @@ mod tests {
                 ("RAFT_ELECTION_TIMEOUT_MIN_MS", 3 * heartbeat_ms),
                 ("RAFT_ELECTION_TIMEOUT_MAX_MS", 6 * heartbeat_ms),
             ];
-            let config = NodeConfig::from_pairs(times_ms.map(|(name, ms)| (name, ms.to_string())));
+            let config = Config::from_pairs(times_ms.map(|(name, ms)| (name, ms.to_string())));
             let config = config.expect("a valid configuration");
             let raft = engine_config(
                 &config,

@@ -4,10 +4,9 @@
 
 use std::convert::Infallible;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 
-use crate::config::{Config, NodeConfig};
-use crate::os::threads::runtime;
+use crate::config::Config;
 use crate::start::listeners::ClientListeners;
 use crate::start::security::Security;
 use crate::start::{Identity, RealPlatform, Start, StartError, pod};
@@ -57,7 +56,7 @@ impl From<Abort<Infallible>> for StartError {
 /// Starts the nodes of a member whose identity is known: the first node, and a new one whenever the
 /// data directory is rebuilt.
 pub(super) struct Starter<'a> {
-    pub(super) config: &'a NodeConfig,
+    pub(super) config: &'a Config,
     pub(super) identity: Identity,
     security: Security,
     host: Host,
@@ -68,7 +67,7 @@ pub(super) struct Starter<'a> {
 
 impl<'a> Starter<'a> {
     pub(super) fn new<W: Wait>(
-        config: &'a NodeConfig,
+        config: &'a Config,
         host: Host,
         waiter: &mut W,
     ) -> Result<Self, Abort<W::Signal>> {
@@ -135,20 +134,5 @@ impl<'a> Starter<'a> {
         node.end(Shutdown::Abrupt);
         let phase = Phase::WriteFence(self.identity.node_id());
         EarlyServer::start(self.config, &self.security, &self.host, listeners.as_ref(), phase)
-    }
-}
-
-impl Node {
-    /// Starts a node. Returns when it serves its ports, which may be before it knows a leader. If
-    /// it has to join a cluster first, this waits until the cluster accepts it.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError`]. Nothing is running after that.
-    pub fn start(config: &Config) -> Result<Self, StartError> {
-        let mut runtime = runtime(Builder::new_current_thread())?;
-        let config = &NodeConfig::of_view(config).map_err(StartError::Security)?;
-        let may_rebuild = false;
-        Ok(Starter::new(config, Host::Process, &mut runtime)?.start(may_rebuild, &mut runtime)?)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::Handle;
 use crate::os::sync::MutexExt;
 use crate::os::threads::{runtime, start_thread};
@@ -73,7 +73,7 @@ impl Supervisor {
     /// Starts a member in the background. The returned function waits until the member serves its
     /// ports.
     pub(crate) fn launch(
-        config: NodeConfig,
+        config: Config,
         presence: Presence,
     ) -> impl FnOnce() -> Result<Self, StartError> {
         let (report_start, start_result) = thread_channel::sync_channel(1);
@@ -114,7 +114,7 @@ impl Supervisor {
     }
 }
 
-fn start(config: &NodeConfig, host: Host) -> Result<(Runtime, Starter<'_>, Node), StartError> {
+fn start(config: &Config, host: Host) -> Result<(Runtime, Starter<'_>, Node), StartError> {
     let mut runtime = runtime(Builder::new_current_thread())?;
     let mut starter = Starter::new(config, host, &mut runtime)?;
     let may_rebuild = false;

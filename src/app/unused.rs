@@ -3,20 +3,20 @@
 
 use tracing::warn;
 
-use crate::config::{NodeConfig, Peer};
+use crate::config::{Config, Peer};
 use crate::raft::{Configuration, NodeId};
 use crate::start::Identity;
 
 /// Logs a warning for each variable that has no effect. `membership` is the current configuration
 /// in the Raft log; it is empty in a node that has just joined.
-pub(super) fn warn_of(config: &NodeConfig, identity: &Identity, membership: &Configuration) {
+pub(super) fn warn_of(config: &Config, identity: &Identity, membership: &Configuration) {
     for (variable, why) in without_effect(config, identity, membership) {
         warn!(variable, why, "a variable has no effect");
     }
 }
 
 fn without_effect(
-    config: &NodeConfig,
+    config: &Config,
     identity: &Identity,
     membership: &Configuration,
 ) -> Vec<(&'static str, String)> {
@@ -81,11 +81,11 @@ mod tests {
         NodeId::new(raw).expect("positive")
     }
 
-    fn config_of(pairs: &[(&str, &str)]) -> NodeConfig {
-        NodeConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
+    fn config_of(pairs: &[(&str, &str)]) -> Config {
+        Config::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
     }
 
-    fn variables(config: &NodeConfig, membership: &Configuration) -> Vec<&'static str> {
+    fn variables(config: &Config, membership: &Configuration) -> Vec<&'static str> {
         let found = without_effect(config, &Identity::configured(config), membership);
         found.into_iter().map(|(variable, _)| variable).collect()
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytesize::ByteSize;
 use rustix::fs::{Access, access};
 
-use crate::config::{NodeConfig, Pod};
+use crate::config::{Config, Pod};
 use crate::etcd::data_dir::History;
 use crate::etcd::launcher::{Action, DryRun, RevertFlags};
 use crate::net::tls::Port;
@@ -39,14 +39,14 @@ struct Report {
 /// Runs the command. `load` reads the files for TLS and tokens.
 pub(crate) fn check(
     dry_run: &DryRun,
-    load: impl FnOnce(&NodeConfig) -> Result<Security, StartError>,
+    load: impl FnOnce(&Config) -> Result<Security, StartError>,
 ) -> ExitCode {
     let mut report = Report::default();
     let code = match &dry_run.action {
         Action::Report => {
             report.section("Settings", &dry_run.fates);
             match &dry_run.config {
-                Ok(config @ NodeConfig { pod: Some(pod), .. }) => report.pod(config, pod, load),
+                Ok(config @ Config { pod: Some(pod), .. }) => report.pod(config, pod, load),
                 Ok(config) => {
                     report.certificates(config, load(config));
                     report.directory(config, preview(config));
@@ -82,14 +82,14 @@ impl Report {
     /// Runs the checks for a Helm chart pod that is to replace an etcd pod.
     fn pod(
         &mut self,
-        config: &NodeConfig,
+        config: &Config,
         pod: &Pod,
-        load: impl FnOnce(&NodeConfig) -> Result<Security, StartError>,
+        load: impl FnOnce(&Config) -> Result<Security, StartError>,
     ) {
         // Do not load a derived peer secret: its file is only written by a real start.
         let peer_secret_file =
             config.peer_secret_file.clone().filter(|_| !pod::derives_secret(config));
-        let security = load(&NodeConfig { peer_secret_file, ..config.clone() });
+        let security = load(&Config { peer_secret_file, ..config.clone() });
         if let Ok(Security { peers: Some(port), .. }) = &security {
             self.refusals.extend(pod_check::handshake_fault(port, config.peer_advertise.host()));
         }
@@ -109,12 +109,7 @@ impl Report {
 
     /// Reports on a pod that the import does not need. Missing or damaged data are no fault here:
     /// if the pod is a voter, the checks of the listed pods fail.
-    fn unlisted_pod(
-        &mut self,
-        config: &NodeConfig,
-        pod: &Pod,
-        preview: Result<Preview, StartError>,
-    ) {
+    fn unlisted_pod(&mut self, config: &Config, pod: &Pod, preview: Result<Preview, StartError>) {
         let mut lines = vec![
             "etcd's pod is not ready. Unless another report names the pod as a voter, the import \
              does not need this volume"
@@ -133,7 +128,7 @@ impl Report {
         self.section("Data", &lines);
     }
 
-    fn certificates(&mut self, config: &NodeConfig, security: Result<Security, StartError>) {
+    fn certificates(&mut self, config: &Config, security: Result<Security, StartError>) {
         let security = match security {
             Ok(security) => security,
             Err(error) => return self.refuse(&error),
@@ -153,7 +148,7 @@ impl Report {
         self.section("Certificates", &lines);
     }
 
-    fn directory(&mut self, config: &NodeConfig, preview: Result<Preview, StartError>) {
+    fn directory(&mut self, config: &Config, preview: Result<Preview, StartError>) {
         let directory = config.etcd_data_dir.as_ref().unwrap_or(&config.data_dir);
         let shown = directory.display();
         match preview {
@@ -204,7 +199,7 @@ impl Report {
         self.section(&format!("Members of etcd's cluster {:x}", offer.cluster_id), &lines);
     }
 
-    fn data(&mut self, config: &NodeConfig, content: &Content) -> Vec<String> {
+    fn data(&mut self, config: &Config, content: &Content) -> Vec<String> {
         let Content { footprint, unapplied, v2_keys, .. } = content;
         let mut lines = vec![
             format!(
@@ -258,7 +253,7 @@ impl Report {
     }
 
     /// Reverts the data to etcd's format, reports the outcome, and returns the exit code.
-    fn revert(&mut self, config: &NodeConfig, flags: &RevertFlags) -> u8 {
+    fn revert(&mut self, config: &Config, flags: &RevertFlags) -> u8 {
         match revert::revert(config, flags) {
             Ok(Outcome::Now(reverted)) => self.reverted(&reverted),
             Ok(Outcome::Already(notes)) => {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::api::admin::advice::{Advice, Diagnosis, Severity};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::net::dial::{ConnectionFailure, Dialer};
 use crate::output::{exit, log};
@@ -88,7 +88,7 @@ const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and does not r
                             has refused it, the last line of its log names the steps. Otherwise \
                             start it: only a quorum of the other members can rebuild it.";
 
-fn ask_local(config: &NodeConfig) -> Result<Diagnosis, String> {
+fn ask_local(config: &Config) -> Result<Diagnosis, String> {
     let address = config.client_loopback();
     let asked = block_on(ask(&own_dialer(config), &address));
     let asked = asked.map_err(|_| "could not start the async runtime")?;
@@ -103,7 +103,7 @@ fn ask_local(config: &NodeConfig) -> Result<Diagnosis, String> {
 
 /// Explains the local member's fence, if it has one. Reads the data directory, because a fenced
 /// member has exited.
-fn explain_fence(config: &NodeConfig) -> Option<String> {
+fn explain_fence(config: &Config) -> Option<String> {
     let Directory { fence, owner, .. } = Directory::at(&RealFileSystem, &config.data_dir).ok()?;
     let is_rebuilt = fence.as_ref()?.reason.is_rebuilt();
     let why = Cause::Fenced(owner?.node_id, fence?).explain(config);
@@ -115,7 +115,7 @@ fn explain_fence(config: &NodeConfig) -> Option<String> {
 
 /// Extends the error `why` with the reason for which the local member would refuse to start, or
 /// else with a pointer to its log.
-fn with_refusal(config: &NodeConfig, why: &str) -> String {
+fn with_refusal(config: &Config, why: &str) -> String {
     match Description::read(&RealFileSystem, config).ok().and_then(|held| refusal(config, held)) {
         Some(cause) => format!(
             "{why}\nCRITICAL  A member with these variables does not start: {}",

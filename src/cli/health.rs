@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::api::admin::advice::{Diagnosis, Health, MemberHealth};
 use crate::api::health_client::{self, HealthCheckError};
-use crate::config::{Config, NodeConfig};
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::net::dial::ConnectionFailure;
 use crate::output::exit;
@@ -15,11 +15,6 @@ use super::client::{Access, Connection, variable};
 use super::doctor::with_diagnosis;
 use super::local_member::{Uses, has_own_settings, own_dialer, runs_here, with_local_config};
 use super::outcome::{block_on, complain, say};
-
-/// Asks the node with this configuration whether `service` is healthy.
-pub fn health(config: &Config, service: &str) -> ExitCode {
-    check_local(&NodeConfig::with_defaults(config), service)
-}
 
 /// Runs the health check. A local member takes precedence over `ETCDCTL_ENDPOINTS`, because a
 /// container's probe must check its own member.
@@ -61,7 +56,7 @@ pub(super) fn run_for_cluster(connection: &Connection) -> ExitCode {
     })
 }
 
-fn check_local(config: &NodeConfig, service: &str) -> ExitCode {
+fn check_local(config: &Config, service: &str) -> ExitCode {
     if config.client_listen.port() == 0 {
         let why = "RAFT_CLIENT_LISTEN must begin with a fixed TCP port for this command";
         return complain(exit::UNHEALTHY, why);

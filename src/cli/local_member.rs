@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::config::{ArchiveUrl, ForeignVariables, NodeConfig, PREFIX};
+use crate::config::{ArchiveUrl, Config, ForeignVariables, PREFIX};
 use crate::etcd::launcher::{self, Launch};
 use crate::net::dial::Dialer;
 use crate::net::tls::Dialling;
@@ -50,13 +50,10 @@ impl Uses {
 
 /// Runs `command` with the local member's settings. If no member is found, uses the settings in
 /// this process's environment.
-pub(super) fn with_local_config(
-    uses: Uses,
-    command: impl FnOnce(&NodeConfig) -> ExitCode,
-) -> ExitCode {
+pub(super) fn with_local_config(uses: Uses, command: impl FnOnce(&Config) -> ExitCode) -> ExitCode {
     let command_env: Variables = std::env::vars_os().collect();
     let found = LocalMember::find(&command_env).ok().and_then(|member| member.config(&command_env));
-    match found.map_or_else(|| NodeConfig::for_command(&command_env, &uses.variables()), Ok) {
+    match found.map_or_else(|| Config::for_command(&command_env, &uses.variables()), Ok) {
         Ok(config) => command(&config),
         Err(faults) => complain(exit::CONFIGURATION, &faults.to_string()),
     }
@@ -90,7 +87,7 @@ pub(super) fn stop() -> ExitCode {
 }
 
 /// Returns a dialer for the local member's client port, with TLS if `config` enables it.
-pub(super) fn own_dialer(config: &NodeConfig) -> Dialer {
+pub(super) fn own_dialer(config: &Config) -> Dialer {
     config.client_tls.as_ref().map(Dialling::itself).map_or_else(Dialer::plain, Dialer::secured)
 }
 
@@ -171,10 +168,10 @@ impl LocalMember {
 
     /// Reconstructs the member's configuration. Relative paths are resolved against the member's
     /// working directory, unless the command sets the same variable itself.
-    fn config(self, command_env: &Variables) -> Option<NodeConfig> {
+    fn config(self, command_env: &Variables) -> Option<Config> {
         let variables = self.variables.iter().cloned();
         let mut full = match &self.flags {
-            None => NodeConfig::for_this_process(variables).ok()?,
+            None => Config::for_this_process(variables).ok()?,
             Some(flags) => match launcher::launch(flags, variables).ok()? {
                 Launch::Run(config) => *config,
                 _ => return None,

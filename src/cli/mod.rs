@@ -22,7 +22,6 @@ use std::process::ExitCode;
 pub(crate) use check::check;
 pub use command_line::{run, version};
 pub use completions::completions;
-pub use health::health;
 pub use outcome::answer;
 pub use path_argument::local_path;
 

@@ -12,7 +12,7 @@ use bytesize::ByteSize;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::backup::Size;
-use crate::config::{NodeConfig, Pod, PodAddress};
+use crate::config::{Config, Pod, PodAddress};
 use crate::etcd::data_dir::{History, Member};
 use crate::net::tls::{Dialling, Port, PresentedCertificate, explain};
 use crate::start::capacity::planned_bytes;
@@ -27,18 +27,18 @@ const LOG_BYTES: u64 = 64 << 20;
 const REPAIR_GUIDE: &str = "\"An unready pod of etcd\" in deploy/helm/README.md";
 
 /// The ordinals of the pods in `RAFT_JOIN`.
-fn listed_pods(config: &NodeConfig, pod: &Pod) -> BTreeSet<u64> {
+fn listed_pods(config: &Config, pod: &Pod) -> BTreeSet<u64> {
     config.join.iter().filter_map(|address| pod.address.ordinal_of(address.as_str())).collect()
 }
 
 /// Whether the import is to go without this pod, because `RAFT_JOIN` lists only other pods.
-pub(super) fn is_unlisted(config: &NodeConfig, pod: &Pod) -> bool {
+pub(super) fn is_unlisted(config: &Config, pod: &Pod) -> bool {
     let listed = listed_pods(config, pod);
     !listed.is_empty() && !listed.contains(&pod.address.ordinal)
 }
 
 /// Reports an unlisted pod whose volume would be imported as a second cluster.
-pub(super) fn unlisted_fault(config: &NodeConfig, pod: &Pod, content: &Content) -> Option<String> {
+pub(super) fn unlisted_fault(config: &Config, pod: &Pod, content: &Content) -> Option<String> {
     second_cluster_fault(&pod.address, &listed_pods(config, pod), &content.members)
 }
 
@@ -59,7 +59,7 @@ fn second_cluster_fault(
 }
 
 /// Lists the problems of a listed pod that would keep the cluster from serving after the migration.
-pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<String> {
+pub(super) fn faults(config: &Config, pod: &Pod, content: &Content) -> Vec<String> {
     let mut faults = member_faults(&pod.address, &listed_pods(config, pod), &content.members);
     faults.extend(scheme_fault(&content.members, config.peer_tls.is_some()));
     let volume = pod.volume.display();
@@ -255,7 +255,7 @@ mod tests {
         let (cert, key) = signer.issue("kv", &["kv-0.all"]).write(folder.path(), "kv");
         for (trusted, is_refused) in [(&signer, false), (&Authority::new("other"), true)] {
             let ca = write(folder.path(), "ca.pem", &trusted.pem);
-            let config = NodeConfig::from_pairs([
+            let config = Config::from_pairs([
                 ("RAFT_PEER_TLS_CERT_FILE", cert.to_str().unwrap()),
                 ("RAFT_PEER_TLS_KEY_FILE", key.to_str().unwrap()),
                 ("RAFT_PEER_TLS_CA_FILE", ca.to_str().unwrap()),

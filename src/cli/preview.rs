@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::backup::Footprint;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{self, DataDir, History, Member, Offer, Paths};
 use crate::start::StartError;
 use crate::start::capacity::Capacity;
@@ -45,7 +45,7 @@ pub(super) struct Content {
 
 /// Previews the import. Fails if a start would fail before or while reading etcd's files. Later
 /// refusals are in [`Content::history`].
-pub(super) fn preview(config: &NodeConfig) -> Result<Preview, StartError> {
+pub(super) fn preview(config: &Config) -> Result<Preview, StartError> {
     let Some(directory) = &config.etcd_data_dir else { return Ok(Preview::NoData) };
     let held = Description::read(&RealFileSystem, config)?;
     let facts = held.import.facts;
@@ -60,7 +60,7 @@ pub(super) fn preview(config: &NodeConfig) -> Result<Preview, StartError> {
     }
 }
 
-fn due(config: &NodeConfig, directory: &Path) -> Result<Preview, StartError> {
+fn due(config: &Config, directory: &Path) -> Result<Preview, StartError> {
     let paths = Paths::new(directory, config.etcd_wal_dir.as_deref());
     let is_in_use = paths.is_in_use();
     let mut read = content(config, &paths, is_in_use);
@@ -79,11 +79,7 @@ fn due(config: &NodeConfig, directory: &Path) -> Result<Preview, StartError> {
     Ok(Preview::Due(Box::new(content)))
 }
 
-fn content(
-    config: &NodeConfig,
-    paths: &Paths,
-    is_in_use: bool,
-) -> Result<Content, data_dir::Error> {
+fn content(config: &Config, paths: &Paths, is_in_use: bool) -> Result<Content, data_dir::Error> {
     let (etcd, capacity) = (DataDir::inspect(paths)?, Capacity::of(config));
     let mut footprint = etcd.footprint(capacity.keys_max())?;
     let mut import = || {

@@ -212,7 +212,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Archiving> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::NodeConfig;
+    use super::super::Config;
     use super::super::tests::fault;
     use super::*;
 
@@ -225,7 +225,7 @@ mod tests {
             ("file:///var/archive", "/var/archive"),
             ("../a:b", "../a:b"),
         ] {
-            let config = NodeConfig::from_pairs([(URL, raw)]).expect(raw);
+            let config = Config::from_pairs([(URL, raw)]).expect(raw);
             let archiving = config.archiving.expect("on");
             assert_eq!(archiving.url.to_string(), shown);
             assert_eq!((archiving.interval.as_secs(), archiving.retention.as_secs()), (5, 604_800));
@@ -241,7 +241,7 @@ mod tests {
             fault(&[(URL, "/a"), (RETENTION, raw)], RETENTION);
         }
         for raw in ["s3://id:hunter2@bucket", "az://container?sig=hunter2"] {
-            let faults = NodeConfig::from_pairs([(URL, raw)]).expect_err(raw);
+            let faults = Config::from_pairs([(URL, raw)]).expect_err(raw);
             assert!(!faults.to_string().contains("hunter2"), "{faults}");
         }
     }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use crate::net::address::HostPort;
 
 use super::addresses::{self, Endpoint, Listen};
-use super::node::{self, NodeConfig};
+use super::node::{self, Config};
 use super::{
     AutoCompaction, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id, memory,
     pod, reachable, recovery, security, traces, value,
@@ -34,7 +34,7 @@ const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
 
 /// Reads the whole configuration. Returns `None` only if `reader` has recorded a fault.
 #[allow(clippy::too_many_lines, reason = "one line for each field")]
-pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<NodeConfig> {
+pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Config> {
     // Everything is read before the first `?`, so that all faults are reported at once.
     let identity = identity(reader);
     let listen = addresses::listen(reader);
@@ -82,7 +82,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let (identity, listen, timing, limits) = (identity?, listen?, timing?, limits?);
     let members = members?;
     warn_of_unreachable_peer_port(reader, listen.peers, &members);
-    Some(NodeConfig {
+    Some(Config {
         node_id: identity.id,
         node_id_is_auto: identity.is_auto,
         data_dir: data_dir.unwrap_or_else(|| PathBuf::from("data").join(&identity.name)),

@@ -33,7 +33,6 @@ mod traces;
 mod usage;
 mod value;
 mod variables;
-mod view;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -53,13 +52,12 @@ pub use backups::Backups;
 pub use clients::ClientLimits;
 pub use fault::{Fault, Faults};
 pub use memory::MemoryLimit;
-pub use node::NodeConfig;
+pub use node::Config;
 pub use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
 pub use traces::Traces;
 pub use usage::{USAGE, help};
 pub use value::{AutoCompaction, LogFormat};
 pub use variables::{VARIABLES, Variable};
-pub use view::Config;
 
 pub(crate) use addresses::Sockets;
 #[cfg(feature = "archive")]
@@ -86,7 +84,7 @@ pub struct Peer {
     pub addr: HostPort,
 }
 
-impl NodeConfig {
+impl Config {
     /// The configuration in `pairs`, under the memory limit of this process's cgroup.
     pub(crate) fn for_this_process(
         pairs: impl Iterator<Item = (OsString, OsString)>,

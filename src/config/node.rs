@@ -18,12 +18,11 @@ use super::{
     Variable, reachable, value,
 };
 
-/// Everything that the variables set. A field has the name of its variable, which [`VARIABLES`]
-/// explains.
-#[doc(hidden)]
+/// The checked settings of one member: everything that the `RAFT_*` variables set.
+// A field has the name of its variable, which `VARIABLES` explains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "independent switches")]
-pub struct NodeConfig {
+pub struct Config {
     // The member and its cluster
     /// The member's id. With `RAFT_NODE_ID=auto` this is a hash of the name, and the start may use
     /// an id from the data directory or the cluster instead.
@@ -58,7 +57,8 @@ pub struct NodeConfig {
     /// The Unix sockets in `RAFT_CLIENT_LISTEN` and `RAFT_CLIENT_ADVERTISE`.
     pub(crate) client_sockets: Sockets,
     pub(crate) metrics_listen: Vec<Endpoint<SocketAddr>>,
-    pub(crate) client_tls: Option<tls::Settings>,
+    #[doc(hidden)]
+    pub client_tls: Option<tls::Settings>,
     pub(crate) client_tls_options: tls::Options,
     /// Whether the client port serves the JSON gateway.
     pub(crate) has_gateway: bool,
@@ -77,8 +77,10 @@ pub struct NodeConfig {
 
     // Elections
     pub(crate) heartbeat_interval_ms: u64,
-    pub(crate) election_timeout_min_ms: u64,
-    pub(crate) election_timeout_max_ms: u64,
+    #[doc(hidden)]
+    pub election_timeout_min_ms: u64,
+    #[doc(hidden)]
+    pub election_timeout_max_ms: u64,
 
     // Memory
     pub(crate) memory_limit: MemoryLimit,
@@ -120,7 +122,7 @@ pub struct NodeConfig {
     pub(crate) warnings: Vec<String>,
 }
 
-impl NodeConfig {
+impl Config {
     /// The settings in this process's environment, under the memory limit of its cgroup.
     pub fn from_env() -> Result<Self, Faults> {
         Self::for_this_process(std::env::vars_os())
@@ -141,8 +143,8 @@ impl NodeConfig {
     }
 
     /// The settings in these variables.
-    pub fn from_pairs(
-        pairs: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
+    pub fn from_pairs<N: Into<OsString>, V: Into<OsString>>(
+        pairs: impl IntoIterator<Item = (N, V)>,
     ) -> Result<Self, Faults> {
         Self::read(pairs.into_iter().map(|(name, value)| (name.into(), value.into())), None)
     }
@@ -160,7 +162,17 @@ impl NodeConfig {
         tcp.into_iter().chain(advertised.iter().map(Endpoint::url)).collect::<Vec<_>>().join(",")
     }
 
-    /// [`Config::cluster_id`](super::Config::cluster_id), with `peers` as the initial members.
+    /// The id of the cluster that the initial members form. A node that joins gets the id from the
+    /// cluster instead.
+    pub fn cluster_id(&self) -> u64 {
+        self.cluster_id_of(&self.peers)
+    }
+
+    /// The id of the cluster that `peers` form: a hash of the token and of their ids. It is never
+    /// zero, which stands for "unset" on the wire.
+    ///
+    /// Addresses are left out, because a member may move, or be reached by different names from
+    /// different places. `RAFT_CLUSTER_TOKEN` tells apart two clusters with the same ids.
     pub(crate) fn cluster_id_of(&self, peers: &[Peer]) -> u64 {
         let mut hash = Fnv1a::new();
         hash.write(b"raft-node cluster 1");
@@ -181,7 +193,7 @@ impl NodeConfig {
     }
 
     /// Where this machine reaches the client port.
-    pub(crate) fn client_loopback(&self) -> HostPort {
+    pub fn client_loopback(&self) -> HostPort {
         reachable(self.client_listen)
     }
 
@@ -243,15 +255,15 @@ mod tests {
     const ADVERTISE: &str = "RAFT_CLIENT_ADVERTISE";
     const TLS: (&str, &str) = ("RAFT_TLS_SELF_SIGNED", "true");
 
-    fn full(pairs: &[(&str, &str)]) -> NodeConfig {
-        NodeConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
+    fn full(pairs: &[(&str, &str)]) -> Config {
+        Config::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
     }
 
     #[test]
     fn subcommand_ignores_invalid_values_of_variables_that_it_does_not_use() {
         let read = |pairs: &[(&str, &str)]| {
             let pairs: Vec<_> = pairs.iter().map(|(name, raw)| (name.into(), raw.into())).collect();
-            NodeConfig::for_command(&pairs, &[LISTEN]).map(|config| config.client_listen.port())
+            Config::for_command(&pairs, &[LISTEN]).map(|config| config.client_listen.port())
         };
         assert_eq!(read(&[(LISTEN, ":7"), ("RAFT_JOIN", "a:1"), ("RAFT_QUOTA_BYTES", "x")]), Ok(7));
         read(&[(LISTEN, "x")]).unwrap_err();

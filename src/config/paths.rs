@@ -56,7 +56,7 @@ pub(super) fn url_fault(variable: &str, url: &str, expected: String) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::super::variables::Kind;
-    use super::super::{NodeConfig, VARIABLES};
+    use super::super::{Config, VARIABLES};
     use super::*;
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn url_as_backup_directory_causes_exactly_one_error() {
         let pairs = [("RAFT_BACKUP_DIR", "s3://bucket"), ("RAFT_BACKUP_KEEP", "3")];
-        assert_eq!(NodeConfig::from_pairs(pairs).expect_err("a URL").iter().count(), 1);
+        assert_eq!(Config::from_pairs(pairs).expect_err("a URL").iter().count(), 1);
     }
 
     #[test]
@@ -107,7 +107,7 @@ mod tests {
             ("RAFT_AUTH_TOKEN", "jwt,sign-method=HS256,priv-key=s3://bucket/key".to_owned()),
         ]);
         for (name, value) in settings {
-            let faults = NodeConfig::from_pairs([(name, value.as_str())]).expect_err(name);
+            let faults = Config::from_pairs([(name, value.as_str())]).expect_err(name);
             let fault = faults.iter().find(|fault| fault.variable == name).expect(name);
             assert!(fault.expected.contains("RAFT_ARCHIVE_URL"), "{fault}");
             assert!(!faults.to_string().contains("hunter2"), "{faults}");

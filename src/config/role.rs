@@ -67,7 +67,7 @@ pub(super) fn read(reader: &mut Reader, is_preferred: bool, joins: Option<bool>)
 
 #[cfg(test)]
 mod tests {
-    use super::super::NodeConfig;
+    use super::super::Config;
     use super::super::tests::fault;
     use super::*;
 
@@ -75,7 +75,7 @@ mod tests {
     const REPLICA: (&str, &str) = ("RAFT_ROLE", "Replica");
 
     fn role(pairs: &[(&str, &str)]) -> Role {
-        NodeConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|all| panic!("{all}")).role
+        Config::from_pairs(pairs.iter().copied()).unwrap_or_else(|all| panic!("{all}")).role
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::app::{GRACEFUL, Presence, Shutdown, Supervisor};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::Status;
 
 use super::Error;
@@ -15,14 +15,14 @@ use super::Error;
 /// A member of a [`Cluster`](super::Cluster). It keeps its ports and its data across restarts.
 #[derive(Debug)]
 pub struct Member {
-    config: NodeConfig,
+    config: Config,
     presence: Presence,
     running: Option<Supervisor>,
 }
 
 impl Member {
     /// See [`Supervisor::launch`].
-    pub(super) fn launch(config: NodeConfig) -> impl FnOnce() -> Result<Self, Error> {
+    pub(super) fn launch(config: Config) -> impl FnOnce() -> Result<Self, Error> {
         let presence = Presence::default();
         let wait = Supervisor::launch(config.clone(), presence.clone());
         move || Ok(Self { running: Some(wait()?), presence, config })

@@ -38,7 +38,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
-use crate::config::{Faults, NodeConfig};
+use crate::config::{Config, Faults};
 use crate::start::StartError;
 
 use control::Control;
@@ -203,7 +203,7 @@ impl Builder {
         Ok(cluster)
     }
 
-    fn config(&self, index: usize, generated: &[(&str, String)]) -> Result<NodeConfig, Error> {
+    fn config(&self, index: usize, generated: &[(&str, String)]) -> Result<Config, Error> {
         let mut variables = std::collections::BTreeMap::from(DEFAULTS);
         variables.extend(generated.iter().map(|(name, value)| (*name, value.as_str())));
         let given = self
@@ -211,7 +211,7 @@ impl Builder {
             .iter()
             .filter(|(member, ..)| member.is_none_or(|member| member == index));
         variables.extend(given.map(|(_, name, value)| (name.as_str(), value.as_str())));
-        NodeConfig::from_pairs(variables).map_err(Error::Config)
+        Config::from_pairs(variables).map_err(Error::Config)
     }
 }
 

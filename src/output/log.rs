@@ -15,7 +15,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::config::{Config, LogFormat, LogOutput, NodeConfig};
+use crate::config::{Config, LogFormat, LogOutput};
 use crate::os::sync::MutexExt;
 use crate::os::threads::{SystemError, start_thread};
 use crate::telemetry::log_detail;
@@ -44,7 +44,7 @@ pub struct Outputs {
 
 impl Outputs {
     /// Opens the outputs listed in `RAFT_LOG_OUTPUTS`. An error is a message for the operator.
-    pub fn open(config: &NodeConfig) -> Result<Self, String> {
+    pub fn open(config: &Config) -> Result<Self, String> {
         let mut outputs = Self { writers: Vec::new(), has_colours: true };
         for output in &config.log_outputs {
             match output {
@@ -69,15 +69,8 @@ fn append_to(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
-/// Starts the log of the process, on the standard error.
-pub fn start(config: &Config) -> Result<(), SystemError> {
-    let has_colours = io::stderr().is_terminal();
-    let config = &NodeConfig::with_defaults(config);
-    start_on(config, Outputs { writers: vec![Box::new(io::stderr())], has_colours })
-}
-
 /// Starts the log of the process, on the given `outputs`.
-pub fn start_on(config: &NodeConfig, outputs: Outputs) -> Result<(), SystemError> {
+pub fn start(config: &Config, outputs: Outputs) -> Result<(), SystemError> {
     let Outputs { writers, has_colours } = outputs;
     let buffers = LOG.get_or_init(|| writers.iter().map(|_| Buffer::default()).collect());
     for (buffer, mut writer) in buffers.iter().zip(writers) {

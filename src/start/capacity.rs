@@ -5,7 +5,7 @@
 use bytesize::ByteSize;
 
 use crate::backup::{Footprint, Size};
-use crate::config::{MemoryLimit, NodeConfig};
+use crate::config::{Config, MemoryLimit};
 use crate::etcd::data_dir::History;
 use crate::kv::Sizes;
 pub(crate) use crate::node::space::Capacity;
@@ -43,7 +43,7 @@ pub(crate) enum TooLarge {
 }
 
 impl Capacity {
-    pub(crate) fn of(config: &NodeConfig) -> Self {
+    pub(crate) fn of(config: &Config) -> Self {
         Self { quota: quota(config), memory_bytes: config.memory_limit.bytes() }
     }
 
@@ -88,7 +88,7 @@ impl Capacity {
     }
 }
 
-pub(crate) fn quota(config: &NodeConfig) -> Quota {
+pub(crate) fn quota(config: &Config) -> Quota {
     let four_requests = 4 * config.max_request_bytes as u64;
     let costly_bytes = config.memory_limit.quota_bytes_min(config.quota_bytes, four_requests);
     Quota {
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn backup_as_large_as_the_default_quota_passes_the_memory_check() {
         for limit in ["32Mi", "128Mi", "384Mi", "512Mi", "3200Mi", "8Gi"] {
-            let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
+            let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
             let peak = Size {
                 versions: config.quota_bytes / 1024,
                 bytes: config.quota_bytes,
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn small_keys_need_more_memory_than_large_values_of_the_same_total_size() {
-        let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
+        let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |mib: u64, version_bytes: u64| {
             let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB, key_bytes: 0 };
             let footprint = Footprint { history: live, live, peak: live, ..Footprint::default() };
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn memory_estimate_for_loading_counts_key_bytes_twice() {
-        let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
+        let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |key_mib: u64| {
             let peak = Size { versions: 250_000, bytes: 256 * MIB, key_bytes: key_mib * MIB };
             Capacity::of(&config).check_memory(&Footprint { peak, ..Footprint::default() }).is_ok()

@@ -1,6 +1,6 @@
 //! What the directories of a member hold: its own, etcd's, and a pod's volume.
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 
 use super::directory::Directory;
 use super::error::StartError;
@@ -27,7 +27,7 @@ pub struct Description {
 
 impl Description {
     /// Reads all directories without changing them.
-    pub fn read(fs: &impl FileSystem, config: &NodeConfig) -> Result<Self, StartError> {
+    pub fn read(fs: &impl FileSystem, config: &Config) -> Result<Self, StartError> {
         let own = Directory::at(fs, &config.data_dir)?;
         let owner =
             config.pod.as_ref().map(|pod| ChosenMember::read(fs, config, pod)).transpose()?;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::replay::Replayed;
 use crate::node::survey::Lineage;
 use crate::raft::{Configuration, EntryId, NodeId};
@@ -147,7 +147,7 @@ pub struct Log {
 
 impl Log {
     pub(super) fn read<D: Disk>(
-        config: &NodeConfig,
+        config: &Config,
         identity: &Identity,
         cluster: &Bootstrap,
         disk: &D,

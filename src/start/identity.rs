@@ -3,14 +3,14 @@
 
 use std::num::NonZeroU64;
 
-use crate::config::{NodeConfig, Peer};
+use crate::config::{Config, Peer};
 use crate::etcd::data_dir::Outcome;
 use crate::net::address::HostPort;
 use crate::node::survey::{Formation, Report};
 use crate::raft::{Configuration, NodeId};
 
 /// The effective id, address and peers of a member. Use these instead of `node_id`,
-/// `peer_advertise`, `peers` and `join` in [`NodeConfig`], which the start may override.
+/// `peer_advertise`, `peers` and `join` in [`Config`], which the start may override.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub id: NonZeroU64,
@@ -34,18 +34,18 @@ pub struct Identity {
 impl Identity {
     /// The identity from the settings alone. With `RAFT_NODE_ID=auto`, the id is a hash of the
     /// name.
-    pub fn configured(config: &NodeConfig) -> Self {
+    pub fn configured(config: &Config) -> Self {
         Self::initial(config, config.node_id.into())
     }
 
     /// The identity of initial member `id`, with the configured peers.
-    pub(super) fn initial(config: &NodeConfig, id: NodeId) -> Self {
+    pub(super) fn initial(config: &Config, id: NodeId) -> Self {
         Self::new(config, id, config.peers.clone(), config.join.clone())
     }
 
     /// The identity of member `id`, which was added to a running cluster. The configured peers
     /// serve only as join targets.
-    pub(super) fn added(config: &NodeConfig, id: NodeId) -> Self {
+    pub(super) fn added(config: &Config, id: NodeId) -> Self {
         Self::new(
             config,
             id,
@@ -55,7 +55,7 @@ impl Identity {
     }
 
     /// The identity of member `id` in a cluster that was imported from etcd.
-    pub(super) fn imported(config: &NodeConfig, id: NonZeroU64, outcome: Outcome) -> Self {
+    pub(super) fn imported(config: &Config, id: NonZeroU64, outcome: Outcome) -> Self {
         let others = outcome.members.iter().filter(|member| member.id != id);
         let others = others.filter_map(|member| member.address.parse().ok());
         let join = config.join.iter().cloned().chain(others).collect();
@@ -65,12 +65,7 @@ impl Identity {
         Self { imported: Some(outcome), ..identity.known_at(config, &own) }
     }
 
-    pub(super) fn new(
-        config: &NodeConfig,
-        id: NodeId,
-        peers: Vec<Peer>,
-        join: Vec<HostPort>,
-    ) -> Self {
+    pub(super) fn new(config: &Config, id: NodeId, peers: Vec<Peer>, join: Vec<HostPort>) -> Self {
         Self {
             id: non_zero(id),
             address: config.peer_advertise.clone(),
@@ -84,7 +79,7 @@ impl Identity {
     }
 
     /// Uses the recorded `address` as the peer address, if the settings have only a default.
-    pub(super) fn known_at(self, config: &NodeConfig, address: &str) -> Self {
+    pub(super) fn known_at(self, config: &Config, address: &str) -> Self {
         match address.parse() {
             Ok(address) if lacks_address(config) && !is_placeholder(&address) => {
                 Self { address, ..self }
@@ -148,13 +143,13 @@ pub(super) fn non_zero(id: NodeId) -> NonZeroU64 {
 
 /// Whether the member replaces an etcd process, as with `raft-node etcd`. Like etcd, it then
 /// applies the `--initial-*` settings only while it has no data.
-pub(super) fn is_launched(config: &NodeConfig) -> bool {
+pub(super) fn is_launched(config: &Config) -> bool {
     config.node_id_is_auto && config.etcd_data_dir.is_some()
 }
 
 /// Whether the advertised peer address is probably only a default, because `raft-node etcd` got no
 /// `--initial-*` flags.
-pub(super) fn lacks_address(config: &NodeConfig) -> bool {
+pub(super) fn lacks_address(config: &Config) -> bool {
     is_launched(config) && config.peers.len() <= 1 && is_placeholder(&config.peer_advertise)
 }
 
@@ -169,8 +164,7 @@ mod tests {
 
     #[test]
     fn added_member_uses_the_configured_peers_only_as_join_addresses() {
-        let config =
-            NodeConfig::from_pairs([("RAFT_PEERS", "1=a:5001,2=b:5001,3=c:5001")]).unwrap();
+        let config = Config::from_pairs([("RAFT_PEERS", "1=a:5001,2=b:5001,3=c:5001")]).unwrap();
         let initial = Identity::configured(&config);
         assert_eq!(initial.others, config.other_members());
         assert_eq!(initial.plain_cluster_id, config.cluster_id_of(&config.peers));

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::config::{NodeConfig, Peer};
+use crate::config::{Config, Peer};
 use crate::raft::{Configuration, NodeId};
 
 use super::file_system::FileSystem;
@@ -30,7 +30,7 @@ pub struct KnownMembers {
     pub(crate) members: BTreeMap<NonZeroU64, String>,
 }
 
-fn path(config: &NodeConfig) -> PathBuf {
+fn path(config: &Config) -> PathBuf {
     config.data_dir.join("members")
 }
 
@@ -53,7 +53,7 @@ impl KnownMembers {
         })
     }
 
-    pub(crate) fn read(fs: &impl FileSystem, config: &NodeConfig) -> Option<Self> {
+    pub(crate) fn read(fs: &impl FileSystem, config: &Config) -> Option<Self> {
         let read = is_launched(config).then(|| json_file::read::<Self>(fs, &path(config)))?;
         let known = read.inspect_err(|error| {
             warn!(
@@ -65,7 +65,7 @@ impl KnownMembers {
         known.ok()?.filter(|known| known.version == VERSION)
     }
 
-    pub(super) fn write(&self, fs: &impl FileSystem, config: &NodeConfig) {
+    pub(super) fn write(&self, fs: &impl FileSystem, config: &Config) {
         if let Err(error) = json_file::write(fs, &path(config), self) {
             warn!(
                 file = %path(config).display(),
@@ -76,7 +76,7 @@ impl KnownMembers {
     }
 
     /// Merges the saved member list into the identity from the `flags`. Saved addresses win.
-    pub(super) fn correct(&self, config: &NodeConfig, flags: Identity, has_data: bool) -> Identity {
+    pub(super) fn correct(&self, config: &Config, flags: Identity, has_data: bool) -> Identity {
         let lists_others = flags.peers.len() > 1;
         // Ignore the saved list if the member has no data and the flags list other members. The
         // operator can then still correct a wrong list through the flags.
@@ -114,13 +114,13 @@ mod tests {
     use crate::net::address::HostPort;
 
     /// The settings of the member `a`, with a list of `name=address`.
-    fn config(list: &str) -> NodeConfig {
+    fn config(list: &str) -> Config {
         let entries = list.split(',').map(|entry| entry.split_once('=').unwrap());
         let peers: Vec<_> = entries.map(|(name, at)| format!("{}={at}", member_id(name))).collect();
         let launched = [("RAFT_NODE_ID", "auto"), ("RAFT_ETCD_DATA_DIR", "/no/etcd")];
         let peers = peers.join(",");
         let listed = [("RAFT_NODE_NAME", "a"), ("RAFT_PEERS", peers.as_str())];
-        NodeConfig::from_pairs(launched.into_iter().chain(listed)).unwrap()
+        Config::from_pairs(launched.into_iter().chain(listed)).unwrap()
     }
 
     #[test]

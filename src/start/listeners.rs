@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use crate::config::{Endpoint, NodeConfig, Sockets};
+use crate::config::{Config, Endpoint, Sockets};
 use crate::net::listener::{
     self, ConnectionLimits, ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits,
     Socket, remote_addr,
@@ -28,7 +28,7 @@ pub(crate) struct ClientListeners {
 }
 
 impl ClientListeners {
-    pub(crate) fn bind(config: &NodeConfig) -> Result<Self, StartError> {
+    pub(crate) fn bind(config: &Config) -> Result<Self, StartError> {
         let sockets = listen_for_clients(config)?;
         let metrics = listen_all("RAFT_METRICS_LISTEN", &config.metrics_listen)?;
         Self { sockets, metrics }.with_sockets(&config.client_sockets)
@@ -72,7 +72,7 @@ impl ClientListeners {
 
 /// Binds the main peer address, and the additional addresses in `more`.
 pub(crate) fn listen_for_peers(
-    config: &NodeConfig,
+    config: &Config,
     more: &[SocketAddr],
 ) -> Result<Vec<TcpListener>, StartError> {
     [&config.peer_listen].into_iter().chain(more).map(|addr| listen(PEER_LISTEN, *addr)).collect()
@@ -106,7 +106,7 @@ fn peer_connection(
 }
 
 /// Binds the TCP client addresses. An address listed both with and without TLS gets one socket.
-fn listen_for_clients(config: &NodeConfig) -> Result<Vec<(Socket, Encryption)>, StartError> {
+fn listen_for_clients(config: &Config) -> Result<Vec<(Socket, Encryption)>, StartError> {
     let mut addresses = vec![(config.client_listen, Encryption::of(config.client_tls.is_some()))];
     for &Endpoint { address, tls } in &config.more_client_listen {
         match addresses.iter_mut().find(|(known, _)| *known == address && address.port() != 0) {

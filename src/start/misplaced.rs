@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 
 use super::file_system::FileSystem;
 use super::import::{began_empty, note_in};
@@ -36,7 +36,7 @@ impl Misplaced {
     }
 }
 
-pub(super) fn find(fs: &impl FileSystem, config: &NodeConfig) -> Option<Misplaced> {
+pub(super) fn find(fs: &impl FileSystem, config: &Config) -> Option<Misplaced> {
     let own = &config.data_dir;
     let in_own = database_in(fs, own).map(Misplaced::DatabaseInOwn);
     in_own.or_else(|| note_in(fs, own).map(Misplaced::NoteInOwn)).or_else(|| {
@@ -93,7 +93,7 @@ mod tests {
         fs::write(migrated.join("member/snap"), "").unwrap();
         let is_found = |named: &Path, own: &Path| {
             let directories = [("RAFT_ETCD_DATA_DIR", named), ("RAFT_DATA_DIR", own)];
-            find(&RealFileSystem, &NodeConfig::from_pairs(directories).unwrap()).is_some()
+            find(&RealFileSystem, &Config::from_pairs(directories).unwrap()).is_some()
         };
         let (own, sibling) = (root.path().join("own"), volume.join("other"));
         for named in [volume.as_path(), data.strip_prefix("/").unwrap(), migrated.as_path()] {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{Offer, Outcome};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
@@ -119,7 +119,7 @@ impl Token {
     /// The hash of this member's cluster token. Returns `None` for a joining member with the
     /// default token, because its operator may simply have omitted the setting. An initial member's
     /// token always counts, because it is part of the cluster id.
-    pub fn of(config: &NodeConfig, identity: &Identity) -> Option<Self> {
+    pub fn of(config: &Config, identity: &Identity) -> Option<Self> {
         let hash = Sha256::digest(&config.cluster_token);
         let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
         (!identity.peers.is_empty() || config.has_cluster_token()).then_some(Self(hash))
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn default_cluster_token_counts_as_unset_for_a_joining_member() {
         let token = |pairs: &[(&str, &str)]| {
-            let config = NodeConfig::from_pairs(pairs.iter().copied()).unwrap();
+            let config = Config::from_pairs(pairs.iter().copied()).unwrap();
             Token::of(&config, &Identity::configured(&config))
         };
         let joins = [("RAFT_NODE_ID", "4"), ("RAFT_JOIN", "a:1"), ("RAFT_PEER_ADVERTISE", "d:1")];

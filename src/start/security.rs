@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::config::{Endpoint, NodeConfig, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword};
+use crate::config::{Config, Endpoint, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::os::threads::start_thread;
@@ -41,7 +41,7 @@ pub(crate) struct Security {
 impl Security {
     /// Loads the files that `config` names, and reloads them as long as a port uses them. The
     /// error also lists `other_faults`, so that the operator learns of all files at once.
-    pub(crate) fn load(config: &NodeConfig, other_faults: Vec<String>) -> Result<Self, StartError> {
+    pub(crate) fn load(config: &Config, other_faults: Vec<String>) -> Result<Self, StartError> {
         let mut faults = Vec::new();
         let mut watchers = Vec::new();
         let hosts = own_hosts(config);
@@ -121,7 +121,7 @@ impl Security {
 }
 
 /// Returns an error text if this member's client certificate lacks the name that its peers require.
-fn client_certificate_fault(config: &NodeConfig, port: &tls::Port) -> Option<String> {
+fn client_certificate_fault(config: &Config, port: &tls::Port) -> Option<String> {
     let (file, _) = config.peer_tls_options.client_files.as_ref()?;
     let (certificate, id) = (port.as_caller(), config.node_id.get());
     let host = match config.peer_tls.as_ref()?.identity {
@@ -139,7 +139,7 @@ fn client_certificate_fault(config: &NodeConfig, port: &tls::Port) -> Option<Str
 }
 
 /// The hosts for a self-signed certificate.
-fn own_hosts(config: &NodeConfig) -> Vec<String> {
+fn own_hosts(config: &Config) -> Vec<String> {
     let more = config.more_client_advertise.iter().map(|endpoint| &endpoint.address);
     let advertised = more.chain([&config.client_advertise, &config.peer_advertise]);
     let hosts = advertised.map(|address| address.host().trim_matches(['[', ']', '.']));
@@ -148,7 +148,7 @@ fn own_hosts(config: &NodeConfig) -> Vec<String> {
 }
 
 /// Reads the password in `RAFT_ROOT_PASSWORD` or its file.
-pub(crate) fn root_password(config: &NodeConfig) -> Result<Option<String>, StartError> {
+pub(crate) fn root_password(config: &Config) -> Result<Option<String>, StartError> {
     let (variable, password) = match &config.root_password {
         None => return Ok(None),
         Some(RootPassword::Text(text)) => (ROOT_PASSWORD, text.clone()),
@@ -211,7 +211,7 @@ fn follow(mut watchers: Vec<Watcher>) {
 ///
 /// Example: the password changes, and then pod 3 loses its volume. Pod 3 can derive only the new
 /// secret, so the running pods 1 and 2 must accept it.
-fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
+fn follow_password(config: &Config, secret: &PeerSecret) {
     while !secret.is_unused() {
         thread::sleep(POLL_INTERVAL);
         // Ignore read errors: the kubelet may be replacing the file, and the next poll retries.
@@ -229,7 +229,7 @@ fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
 
 /// Warns the operator if a port is not protected. The warning does not say who can connect, because
 /// a container's engine or a firewall decides that.
-pub(crate) fn warn_of_open_ports(config: &NodeConfig) {
+pub(crate) fn warn_of_open_ports(config: &Config) {
     let place = |address: &SocketAddr| {
         if address.ip().is_unspecified() {
             format!("port {}", address.port())

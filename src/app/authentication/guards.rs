@@ -7,7 +7,7 @@ use crate::api::peer::call_back::CallBack;
 use crate::api::peer::callers::Callers;
 use crate::api::peer::membership::Guards;
 use crate::app::tasks::survey::SharedDirectories;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::kv::ROOT;
 use crate::net::address::HostPort;
 use crate::net::tls::ClientAuth;
@@ -19,7 +19,7 @@ use crate::start::Identity;
 use crate::transport::PeerClient;
 
 pub(in crate::app) fn of(
-    config: &NodeConfig,
+    config: &Config,
     identity: &Identity,
     handle: &Handle,
     directories: &SharedDirectories,
@@ -45,7 +45,7 @@ fn callers(own: NodeId, directories: &SharedDirectories) -> Callers {
     })
 }
 
-fn admission(config: &NodeConfig, identity: &Identity, handle: &Handle) -> Admission {
+fn admission(config: &Config, identity: &Identity, handle: &Handle) -> Admission {
     let demands_certificates =
         config.client_tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
     let policy = Policy {
@@ -69,7 +69,7 @@ fn root_hash(handle: Handle) -> RootHash {
 }
 
 /// Creates the caller of applicants, which dials the same addresses as the transport.
-fn call_back(config: &NodeConfig, client: &PeerClient) -> CallBack {
+fn call_back(config: &Config, client: &PeerClient) -> CallBack {
     let overrides = config.peer_overrides.iter().map(|peer| (peer.id.into(), peer.addr.clone()));
     CallBack::new(client.dialer.clone(), client.metadata(), overrides.collect())
 }

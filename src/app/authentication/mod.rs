@@ -17,9 +17,7 @@ use tokio::runtime::Runtime;
 use tracing::warn;
 
 use crate::api;
-use crate::config::{
-    AuditLog, NodeConfig, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind,
-};
+use crate::config::{AuditLog, Config, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind};
 use crate::handlers::{JwtOptions, PasswordWork, Passwords, Tokens};
 use crate::os::sync::MutexExt;
 use crate::os::threads::{SystemError, off_loop, start_thread};
@@ -43,7 +41,7 @@ const SAVES_PER_TTL: u32 = 16;
 
 /// Checks the root password and the files for tokens and the audit log. They are needed only when
 /// the client port opens, but a node must not join a cluster if they are unusable.
-pub(super) fn faults(config: &NodeConfig) -> Vec<String> {
+pub(super) fn faults(config: &Config) -> Vec<String> {
     let audit_log = match &config.authentication.audit_log {
         Some(AuditLog::File(path)) if !is_pipe(path) => open_audit_log(path).map(drop),
         // Skip a pipe: opening and closing it for this check would signal EOF to its reader.
@@ -55,14 +53,14 @@ pub(super) fn faults(config: &NodeConfig) -> Vec<String> {
 }
 
 /// Checks the token keys and the root password. Unlike [`faults`], this creates no file.
-pub(super) fn faults_of_secrets(config: &NodeConfig) -> Vec<String> {
+pub(super) fn faults_of_secrets(config: &Config) -> Vec<String> {
     let checked = [configured_tokens(config).map(drop), root_password(config).map(drop)];
     checked.into_iter().filter_map(Result::err).map(|fault| fault.to_string()).collect()
 }
 
 /// Warns if root's password has characters that a person would not type. They are not trimmed,
 /// because a password may have them on purpose.
-pub(super) fn warn_of_stray_characters(config: &NodeConfig, password: &str) {
+pub(super) fn warn_of_stray_characters(config: &Config, password: &str) {
     let is_file = matches!(config.root_password, Some(RootPassword::File(_)));
     let variable = if is_file { ROOT_PASSWORD_FILE } else { ROOT_PASSWORD };
     if let Some(stray) = stray_characters(password) {
@@ -96,7 +94,7 @@ fn is_pipe(path: &Path) -> bool {
 /// is used to read the other members' clocks.
 pub(super) fn tokens(
     runtime: &Runtime,
-    config: &NodeConfig,
+    config: &Config,
     client: PeerClient,
 ) -> Result<Tokens, StartError> {
     if !config.has_tokens {
@@ -159,7 +157,7 @@ async fn keep_renewals(
 }
 
 /// Creates the issuer of auth tokens, of the kind that `config` selects.
-fn configured_tokens(config: &NodeConfig) -> Result<Tokens, StartError> {
+fn configured_tokens(config: &Config) -> Result<Tokens, StartError> {
     let TokenKind::Jwt { sign_method, public_key, private_key, ttl } = &config.authentication.token
     else {
         return Ok(Tokens::signed(Duration::from_millis(config.authentication.token_ttl_ms)));
@@ -191,7 +189,7 @@ fn read(path: Option<&PathBuf>) -> Result<Option<Vec<u8>>, StartError> {
 }
 
 /// Creates the password hasher, and starts its threads.
-pub(super) fn passwords(config: &NodeConfig) -> Result<Passwords, SystemError> {
+pub(super) fn passwords(config: &Config) -> Result<Passwords, SystemError> {
     Ok(Passwords::new(start_password_threads()?, config.authentication.bcrypt_cost))
 }
 
@@ -215,7 +213,7 @@ fn start_password_threads() -> Result<SyncSender<PasswordWork>, SystemError> {
 }
 
 /// The audit log, if `config` asks for one.
-pub(super) fn audit_log(config: &NodeConfig) -> Result<Option<api::AuditLog>, StartError> {
+pub(super) fn audit_log(config: &Config) -> Result<Option<api::AuditLog>, StartError> {
     let sink = match &config.authentication.audit_log {
         None => return Ok(None),
         Some(AuditLog::StandardOutput) => log::lines("audit", io::stdout())?,

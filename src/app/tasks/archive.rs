@@ -16,7 +16,7 @@ use tracing::warn;
 use crate::archive::{
     self, Archive, DiskRoom, Feed, ObjectStorage, Settings, Uploader, Usage, Writer,
 };
-use crate::config::{ArchiveUrl, Archiving, NodeConfig};
+use crate::config::{ArchiveUrl, Archiving, Config};
 use crate::kv::Machine;
 use crate::node::replay::Replayed;
 use crate::node::{Event, Handle, Status};
@@ -62,7 +62,7 @@ pub(crate) struct Running {
 impl Prepared {
     /// Validates the archive's settings, or returns `None` if archiving is off. Sends no request,
     /// so an unreachable bucket does not prevent the start.
-    pub(crate) fn new(config: &NodeConfig) -> Result<Option<Self>, StartError> {
+    pub(crate) fn new(config: &Config) -> Result<Option<Self>, StartError> {
         let Some(archiving) = config.archiving.clone() else { return Ok(None) };
         let wrong = |why| StartError::File { variable: "RAFT_ARCHIVE_URL", why };
         if let ArchiveUrl::Directory(path) = &archiving.url {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::info;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::os::timer::sleep_aligned;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const SHORT_PURGE_BELOW_BYTES: u64 = 2 << 30;
 const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
 /// If the memory limit has lowered the default budgets, logs them and adapts the allocator.
-pub(crate) fn follow_limit(config: &NodeConfig, write_memory_bytes: usize) {
+pub(crate) fn follow_limit(config: &Config, write_memory_bytes: usize) {
     if !config.memory_limit.is_tight() {
         return;
     }

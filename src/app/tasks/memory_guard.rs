@@ -15,7 +15,7 @@ use std::{fs, io};
 use bytesize::ByteSize;
 use tracing::{error, warn};
 
-use crate::config::{MemoryLimit, NodeConfig, SocketMemory};
+use crate::config::{Config, MemoryLimit, SocketMemory};
 use crate::handlers::{ConnectionId, Server};
 use crate::kv::Sizes;
 use crate::net::listener::{ClientConnection, Connections, Shortage};
@@ -65,7 +65,7 @@ fn in_use_bytes(resident: &io::Result<u64>, sizes: &Sizes) -> u64 {
 /// Watches memory use while the data directory is loaded, until the returned sender is dropped.
 /// Logs an error if memory runs short. The start continues anyway, because the limit might not be
 /// enforced, or the machine might have swap space.
-pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, SystemError> {
+pub(crate) fn watch_loading(config: &Config) -> Result<mpsc::Sender<()>, SystemError> {
     let (loading, loaded) = mpsc::channel();
     let Some(limit_bytes) = config.memory_limit.bytes() else { return Ok(loading) };
     let files = fs::read_dir(&config.data_dir).into_iter().flatten().flatten();

@@ -5,14 +5,14 @@ use std::os::unix::net::UnixDatagram;
 
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::Handle;
 use crate::os::socket_address;
 
 /// Announces readiness once the member knows a leader and has applied its log, as etcd does. A
 /// learner announces it too, because it is promoted only after its systemd unit has started.
 pub(crate) fn announce(
-    config: &NodeConfig,
+    config: &Config,
     handle: Handle,
     addresses: Vec<String>,
 ) -> impl Future<Output = ()> + use<> {
@@ -22,7 +22,7 @@ pub(crate) fn announce(
 
 /// The console's URL at the advertised address. `None` if the member has only Unix sockets, which a
 /// browser cannot reach.
-fn console_url(config: &NodeConfig, bound: &[String]) -> Option<String> {
+fn console_url(config: &Config, bound: &[String]) -> Option<String> {
     let bound = bound.iter().find_map(|address| address.parse::<SocketAddr>().ok())?;
     let scheme = if config.client_tls.is_some() { "https" } else { "http" };
     let advertised = &config.client_advertise;

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::{Event, Handle, clock};
 use crate::raft::Index;
 use crate::storage::{RealDisk, ReplicaProgress};
@@ -32,7 +32,7 @@ pub(crate) struct Reach {
     pub(crate) applied: Index,
 }
 
-pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, reach: Reach) {
+pub(crate) fn start(runtime: &Runtime, config: &Config, handle: &Handle, reach: Reach) {
     // Open the directory only on demand, so that a voter holds no file descriptors for this task.
     let directory = config.data_dir.clone();
     let open = move || RealDisk::open(&directory).ok();

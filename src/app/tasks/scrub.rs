@@ -20,7 +20,7 @@ use rand::random_range;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::os;
 use crate::os::threads::start_thread;
@@ -43,7 +43,7 @@ type Requests = mpsc::WeakSender<Event<ReplyChannels>>;
 /// Starts the scrub thread, unless the operator has turned scrubbing off. The thread ends when it
 /// notices that the node has ended.
 pub(crate) fn start(
-    config: &NodeConfig,
+    config: &Config,
     handle: &Handle,
     metrics: &Arc<Metrics>,
 ) -> Result<(), StartError> {

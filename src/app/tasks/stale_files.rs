@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::tls::PeerIdentity;
 use crate::node::Handle;
 use crate::os::threads::off_loop;
@@ -20,7 +20,7 @@ use crate::start::{Identity, json_file};
 /// do not raise the revision.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity, handle: &Handle) {
+pub(crate) fn start(runtime: &Runtime, config: &Config, identity: &Identity, handle: &Handle) {
     record_settings(config);
     let is_by_id = config.peer_tls.as_ref().is_some_and(|tls| tls.identity == PeerIdentity::Id);
     if is_by_id && identity.imported.is_some() && identity.id != config.node_id {
@@ -39,7 +39,7 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
 
 /// Saves the settings that a revert to etcd needs. An earlier record is removed even if the write
 /// fails, because it may contain outdated settings.
-fn record_settings(config: &NodeConfig) {
+fn record_settings(config: &Config) {
     let [record, outdated] =
         [revert::FILE, revert::WAL_FLAG].map(|name| config.data_dir.join(name));
     match json_file::write(&RealFileSystem, &record, &Record::of(config)) {

@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::api::peer::callers::Callers;
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::app::tasks::fencing::{self, StopReason};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::survey::{
     Due, Finding, Lineage, Local, Participation, Report, ReportSource, RestoreOutcome,
     SURVEY_RETRY_MS, Settings, Stall, Survey, Verdict,
@@ -70,7 +70,7 @@ pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
 
 /// The inputs of the survey task.
 pub(crate) struct SurveyParts {
-    config: NodeConfig,
+    config: Config,
     settings: Settings,
     disk: RealDisk,
     stop_reason: watch::Sender<Option<StopReason>>,
@@ -79,7 +79,7 @@ pub(crate) struct SurveyParts {
 impl SurveyParts {
     /// Creates the survey task's inputs for the member whose directory is `disk`.
     pub(crate) fn new(
-        config: &NodeConfig,
+        config: &Config,
         settings: Settings,
         disk: RealDisk,
         stop_reason: watch::Sender<Option<StopReason>>,
@@ -121,7 +121,7 @@ impl Member {
 type Exchanged = (String, Answer);
 
 struct Task {
-    config: NodeConfig,
+    config: Config,
     survey: Survey,
     member: Member,
     disk: RealDisk,
@@ -524,7 +524,7 @@ impl Task {
     }
 }
 
-fn describe(config: &NodeConfig, finding: Finding, address: &str) -> String {
+fn describe(config: &Config, finding: Finding, address: &str) -> String {
     let what = match finding {
         Finding::Stranger => {
             "a peer turned out to be a member of another cluster: check the addresses in \

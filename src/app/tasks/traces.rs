@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::dial::Dialer;
 use crate::node::{EntryTime, Handle, Interval};
 use crate::proto::raft as wire;
@@ -29,7 +29,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Starts the exporter, if there is a collector.
 pub(crate) fn start(
     runtime: &Runtime,
-    config: &NodeConfig,
+    config: &Config,
     handle: &Handle,
     metrics: &Metrics,
     peer_calls: &Arc<OnceLock<PeerCalls>>,

@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use crate::archive::{
     self, Archive, Catalog, Error, Limits, ObjectStorage, RestoreFailure, Restored, Target, Usage,
 };
-use crate::config::{ArchiveUrl, NodeConfig};
+use crate::config::{ArchiveUrl, Config};
 use crate::output::exit;
 
 use super::text::{Refusal, remark};
@@ -23,7 +23,7 @@ pub(super) struct Listed<'a> {
 }
 
 impl<'a> Listed<'a> {
-    pub(super) async fn open(config: &'a NodeConfig) -> Result<Self, Refusal> {
+    pub(super) async fn open(config: &'a Config) -> Result<Self, Refusal> {
         let unset = "RAFT_ARCHIVE_URL is unset: set the variables that the members have. If \
                      several members run here, you can instead change to one member's working \
                      directory";

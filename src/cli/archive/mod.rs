@@ -15,7 +15,7 @@ mod undo;
 
 use std::process::ExitCode;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::output::exit;
 
 use command::Command;
@@ -24,7 +24,7 @@ use text::{Refusal, remark};
 
 pub(super) use arguments::Arguments;
 
-pub(super) fn run(config: &NodeConfig, arguments: &Arguments) -> ExitCode {
+pub(super) fn run(config: &Config, arguments: &Arguments) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Refusal(exit::BUG, error.to_string()));
     match runtime.and_then(|runtime| runtime.block_on(execute(config, arguments))) {
@@ -36,7 +36,7 @@ pub(super) fn run(config: &NodeConfig, arguments: &Arguments) -> ExitCode {
     }
 }
 
-async fn execute(config: &NodeConfig, arguments: &Arguments) -> Result<(), Refusal> {
+async fn execute(config: &Config, arguments: &Arguments) -> Result<(), Refusal> {
     // Resolve relative times such as "10m ago" first, because listing the archive may take long.
     let command = arguments.resolve(&chrono::Local::now(), &mut remark);
     let command = command.map_err(Refusal::wrong)?;

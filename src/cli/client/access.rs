@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::config::{NodeConfig, go_duration, parse_duration};
+use crate::config::{Config, go_duration, parse_duration};
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::output::log;
@@ -55,7 +55,7 @@ impl Connection {
     /// Resolves the connection settings. Flags take precedence over etcdctl's variables, and those
     /// over the settings of the local `member`. The member's certificate is never used as a client
     /// certificate.
-    pub fn access(&self, member: Option<&NodeConfig>) -> Result<Access, String> {
+    pub fn access(&self, member: Option<&Config>) -> Result<Access, String> {
         if let Some(domain) = self.discovery.domain() {
             return Err(format!(
                 "--discovery-srv and ETCDCTL_DISCOVERY_SRV are not supported: list the members of \

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::cli::local_member::{Uses, log_of_member, own_dialer, with_local_config};
 use crate::cli::outcome::{block_on, complain};
-use crate::config::{LogFormat, NodeConfig, PodAddress, reachable};
+use crate::config::{Config, LogFormat, PodAddress, reachable};
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::output::exit;
@@ -142,7 +142,7 @@ pub(crate) fn run(Arguments { service, seconds }: &Arguments) -> ExitCode {
 }
 
 struct Hook<'a> {
-    config: &'a NodeConfig,
+    config: &'a Config,
     service: &'a str,
     /// Where this member answers probes. Every pod has the same port.
     probes: SocketAddr,

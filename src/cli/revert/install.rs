@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, access};
 
 use crate::backup::Footprint;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{DataDir, Paths};
 use crate::os::durable::sync_directory;
 use crate::start::capacity::Capacity;
@@ -48,7 +48,7 @@ pub(super) fn last_named(directory: &Path, name: &str) -> Option<PathBuf> {
 }
 
 /// The folder in which etcd looks for its log, with these flags.
-pub(super) fn wal_dir(config: &NodeConfig, directory: &Path) -> PathBuf {
+pub(super) fn wal_dir(config: &Config, directory: &Path) -> PathBuf {
     config.etcd_wal_dir.clone().unwrap_or_else(|| default_wal_dir(directory))
 }
 
@@ -60,7 +60,7 @@ pub(super) fn has_log(folder: &Path) -> Result<bool, Error> {
 
 /// Refuses if an earlier revert used another `--wal-dir`. If etcd does not find its log, it forms
 /// a new cluster from the database, and loses the writes that are only in the log.
-pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
+pub(super) fn check_done(config: &Config, directory: &Path) -> Result<(), Error> {
     let (wal_dir, default) = (wal_dir(config, directory), default_wal_dir(directory));
     let why = if resolved(&wal_dir) != resolved(&default) && has_log(&default)? {
         format!(
@@ -84,7 +84,7 @@ pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Er
 /// Refuses if `--wal-dir` is missing, unless the files show that etcd runs without it. Used if the
 /// member has recorded no settings.
 pub(super) fn check_wal_flag(
-    config: &NodeConfig,
+    config: &Config,
     directory: &Path,
     is_from_backup: bool,
 ) -> Result<(), Error> {
@@ -111,7 +111,7 @@ pub(super) fn check_wal_flag(
 
 /// Refuses an unwritable directory, or a mount point that must be renamed. Either would make the
 /// revert fail halfway.
-pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
+pub(super) fn check(config: &Config, directory: &Path) -> Result<(), Error> {
     for folder in [Some(directory), config.etcd_wal_dir.as_deref()].into_iter().flatten() {
         if folder.exists() && access(folder, Access::WRITE_OK).is_err() {
             let why = "is not writable by this user. Run as its owner, or use `chown -R`";
@@ -132,7 +132,7 @@ pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> 
 /// Stages, verifies and installs etcd's files. Returns the footprint of the new database, and where
 /// raft-node's data directory was moved.
 pub(super) fn install(
-    config: &NodeConfig,
+    config: &Config,
     directory: &Path,
     source: &mut SourceDirectory,
     earlier: Option<Earlier<'_>>,
@@ -167,7 +167,7 @@ pub(super) fn install(
 
 /// Discards an unused import by moving raft-node's data directory aside, and returns the new path.
 /// The import marker moves first, because a marker without that directory signals lost data.
-pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, Error> {
+pub(super) fn discard(config: &Config, directory: &Path) -> Result<PathBuf, Error> {
     let _lock = lock(&config.data_dir)?;
     check(config, directory)?;
     let aside = unused_name(&RealFileSystem, directory, DISCARDED);
@@ -187,7 +187,7 @@ pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, 
 
 /// Restores the state before the `earlier` revert. raft-node's directory moves back first, so
 /// that an interruption leaves the same state as in a first run.
-fn undo_earlier_run(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
+fn undo_earlier_run(config: &Config, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
     // If raft-node was started since the revert, it left a directory without data. Move that
     // away.
     if config.data_dir.exists() {
@@ -200,7 +200,7 @@ fn undo_earlier_run(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>)
         fs::rename(moved, marker)?;
     }
     sync_directory(directory)?;
-    let config = NodeConfig { etcd_wal_dir: Some(earlier.log.to_owned()), ..config.clone() };
+    let config = Config { etcd_wal_dir: Some(earlier.log.to_owned()), ..config.clone() };
     EtcdFiles::of(&RealFileSystem, &config, directory).replace_by_note()
 }
 
@@ -214,7 +214,7 @@ fn remove_staging(path: &Path) -> io::Result<()> {
 /// Writes etcd's files to the staging directories, and verifies them by reading them as an import
 /// would.
 fn stage(
-    config: &NodeConfig,
+    config: &Config,
     source: &mut SourceDirectory,
     staging: &Path,
     staged_log: &Path,
@@ -266,7 +266,7 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
 
 /// Moves raft-node's data and the import marker aside, so that a later migration imports etcd's
 /// files afresh. Returns the new path if the member had data.
-fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result<Option<PathBuf>> {
+fn set_aside(config: &Config, directory: &Path, used: &Record) -> io::Result<Option<PathBuf>> {
     let kept = unused_name(&RealFileSystem, directory, KEPT);
     let marker = marker_path(directory);
     let has_own = is_of_member(&config.data_dir);

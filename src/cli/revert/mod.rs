@@ -23,7 +23,7 @@ use bytesize::ByteSize;
 
 use crate::backup::Footprint;
 use crate::backup::cluster::Cluster;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::Paths;
 use crate::etcd::launcher::RevertFlags;
 use crate::start::StartError;
@@ -98,7 +98,7 @@ pub(crate) enum Outcome {
 }
 
 /// Reverts this member to etcd, from its own data or from a backup.
-pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome, Error> {
+pub(crate) fn revert(config: &Config, flags: &RevertFlags) -> Result<Outcome, Error> {
     let directory = config.etcd_data_dir.as_deref().expect("the launcher names it");
     let mut config = config.clone();
     // A member that ran with `RAFT_DATA_DIR` has its files directly in `directory`, not in a
@@ -166,7 +166,7 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
 /// Reads the data to revert. Refuses if the peer URL scheme or etcd's WAL directory is
 /// uncertain.
 fn read_source(
-    config: &NodeConfig,
+    config: &Config,
     flags: &RevertFlags,
     directory: &Path,
     recorded: Option<&Recorded>,
@@ -190,7 +190,7 @@ fn read_source(
     Ok(source)
 }
 
-fn check_no_other_directory(config: &NodeConfig, flags: &RevertFlags) -> Result<(), Error> {
+fn check_no_other_directory(config: &Config, flags: &RevertFlags) -> Result<(), Error> {
     source::other_directories(config, flags).first().map_or(Ok(()), |found| {
         Err(Error::refused(format!(
             "the member's data are in {0}. Give this command and etcd --data-dir={0}",
@@ -215,7 +215,7 @@ fn check_is_not_inner(member_dir: &Path) -> Result<(), Error> {
 }
 
 fn write(
-    config: &NodeConfig,
+    config: &Config,
     directory: &Path,
     mut source: SourceDirectory,
     earlier: Option<Earlier<'_>>,
@@ -256,7 +256,7 @@ fn write(
 }
 
 /// Returns a note with the peer URL and the `--wal-dir` that etcd must use for the new files.
-fn required_flags_note(config: &NodeConfig, is_https: bool, address: &str) -> String {
+fn required_flags_note(config: &Config, is_https: bool, address: &str) -> String {
     let log = config.etcd_wal_dir.as_ref().map(|path| format!("with --wal-dir={}", path.display()));
     let log = log.as_deref().unwrap_or("without --wal-dir");
     format!("etcd must listen for peers at {}://{address}, and run {log}", scheme(is_https))

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{DataDir, Paths};
 use crate::etcd::launcher::RevertFlags;
 
@@ -13,7 +13,7 @@ use super::settings::{OF_REVERT, Recorded, default_wal_dir, resolved, scheme};
 use super::{Error, Outcome, required_flags_note, source, write};
 
 pub(super) fn repeat(
-    config: &NodeConfig,
+    config: &Config,
     flags: &RevertFlags,
     directory: &Path,
     kept: &Path,
@@ -41,7 +41,7 @@ pub(super) fn repeat(
         return done(notes);
     }
 
-    let of_kept = NodeConfig { data_dir: kept.to_owned(), ..config.clone() };
+    let of_kept = Config { data_dir: kept.to_owned(), ..config.clone() };
     let source = match source::read(&of_kept, flags, is_https) {
         Err(error) if flags.backup.is_some() => return Err(error),
         source => source.ok(),

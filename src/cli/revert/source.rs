@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use crate::backup::cluster::{Cluster, Peer};
 use crate::backup::{Backup, OnDisk};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{NewDirectory, Position};
 use crate::etcd::launcher::RevertFlags;
 use crate::kv::{Envelope, LogPosition, Machine, reverted_revision};
@@ -57,7 +57,7 @@ impl SourceDirectory {
 }
 
 pub(super) fn read(
-    config: &NodeConfig,
+    config: &Config,
     flags: &RevertFlags,
     is_https: bool,
 ) -> Result<SourceDirectory, Error> {
@@ -73,7 +73,7 @@ pub(super) fn is_of_member(directory: &Path) -> bool {
 
 /// Finds raft-node data directories other than `config.data_dir`. A member that ran with `RAFT_*`
 /// variables may have its data there.
-pub(super) fn other_directories(config: &NodeConfig, flags: &RevertFlags) -> Vec<PathBuf> {
+pub(super) fn other_directories(config: &Config, flags: &RevertFlags) -> Vec<PathBuf> {
     let children = config.etcd_data_dir.iter().flat_map(std::fs::read_dir).flatten().flatten();
     let is_set_aside = |name: &str| name.starts_with(KEPT) || name.starts_with(DISCARDED);
     let children = children.filter(|child| !is_set_aside(&child.file_name().to_string_lossy()));
@@ -116,7 +116,7 @@ fn check_fit(disk: &ReadOnly, members: &Configuration, own_id: NodeId) -> Result
     Ok(())
 }
 
-fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Error> {
+fn of_member(config: &Config, is_https: bool) -> Result<SourceDirectory, Error> {
     let disk = RealDisk::open(&config.data_dir).map_err(|error| unreadable(&error))?;
     let disk = ReadOnly(disk);
     let lock = lock(&config.data_dir)?;
@@ -192,7 +192,7 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
 /// Reads the data to revert from the backup at `path`. Refuses if the member's directory, or one
 /// of `others` (see [`other_directories`]), has writes that the backup lacks.
 fn of_backup(
-    config: &NodeConfig,
+    config: &Config,
     path: &Path,
     others: &[PathBuf],
     is_https: bool,
@@ -270,7 +270,7 @@ fn of_backup(
 /// Raises the revision of a backup that was saved at the log position `saved_at`, as
 /// `RAFT_RESTORE_BUMP_REVISION` says. Returns the position of etcd's snapshot too.
 fn bumped(
-    config: &NodeConfig,
+    config: &Config,
     cluster: &Cluster,
     machine: Machine,
     saved_at: Position,
@@ -378,7 +378,7 @@ fn position(id: EntryId) -> Position {
 /// Converts the membership to etcd's form. For a joint configuration, only the new voters are used,
 /// because Raft lets them decide alone once it is committed. Replicas are left out: each would
 /// become a learner that never runs, and keep etcd from adding another learner.
-fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Cluster, Error> {
+fn cluster(config: &Config, id: u64, members: &Configuration) -> Result<Cluster, Error> {
     // Collect addresses from all sources, because the log lacks those of the initial members until
     // the membership changes.
     let mut addresses: BTreeMap<NodeId, String> =
@@ -408,7 +408,7 @@ fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Clus
     Ok(Cluster { id, peers, removed: removed.map(|id| id.get()).collect(), is_https: false })
 }
 
-fn check_owner(config: &NodeConfig, cluster: &Cluster, own_id: u64) -> Result<(), Error> {
+fn check_owner(config: &Config, cluster: &Cluster, own_id: u64) -> Result<(), Error> {
     let Some(owner) = cluster.peer(own_id) else {
         return Err(Error::refused("this member was removed. Revert the other members"));
     };

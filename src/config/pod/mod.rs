@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::net::address::HostPort;
 
-use super::{BootstrapPolicy, Fnv1a, NodeConfig, Reader, value};
+use super::{BootstrapPolicy, Config, Fnv1a, Reader, value};
 
 pub(super) const VOLUME: &str = "RAFT_POD_VOLUME";
 const UID: &str = "RAFT_POD_UID";
@@ -28,7 +28,7 @@ impl Pod {
     pub(crate) const REPLICAS_MAX: u64 = 9;
 }
 
-impl NodeConfig {
+impl Config {
     /// Whether the pod waits for some pod to import etcd's data, instead of forming a new cluster.
     pub(crate) fn awaits_import(&self) -> bool {
         self.etcd_data_dir.is_some() && self.bootstrap != BootstrapPolicy::All
@@ -150,8 +150,8 @@ mod tests {
         ("RAFT_PEER_ADVERTISE", "my-store-2.members.apps.svc:5001"),
     ];
 
-    fn read(changes: &[(&str, &str)]) -> Result<NodeConfig, Vec<String>> {
-        let read = NodeConfig::from_pairs(POD.iter().chain(changes).copied());
+    fn read(changes: &[(&str, &str)]) -> Result<Config, Vec<String>> {
+        let read = Config::from_pairs(POD.iter().chain(changes).copied());
         read.map_err(|faults| faults.iter().map(|fault| fault.variable.clone()).collect())
     }
 
@@ -184,10 +184,10 @@ mod tests {
             ("RAFT_ETCD_DATA_DIR", "/var/lib/etcd"),
         ] {
             let others = POD.into_iter().filter(|(other, _)| *other != name);
-            let faults = NodeConfig::from_pairs(others.chain([(name, value)])).unwrap_err();
+            let faults = Config::from_pairs(others.chain([(name, value)])).unwrap_err();
             assert!(faults.iter().any(|fault| fault.variable == name), "{name}={value}: {faults}");
         }
-        NodeConfig::from_pairs([(UID, "8f3e")]).unwrap_err();
+        Config::from_pairs([(UID, "8f3e")]).unwrap_err();
     }
 
     #[test]

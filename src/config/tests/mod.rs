@@ -312,7 +312,7 @@ fn client_address_list_may_mix_plain_and_tls_addresses() {
         mixed.more_client_listen,
         [Endpoint { address: ([127, 0, 0, 1], 1).into(), tls: false }]
     );
-    assert_eq!(NodeConfig::with_defaults(&mixed).published_client_addrs(1), "b:1,http://a:1,c:1");
+    assert_eq!(mixed.published_client_addrs(1), "b:1,http://a:1,c:1");
     assert!(!config(&[tls, ("RAFT_METRICS_LISTEN", ":2381")]).metrics_listen[0].tls);
     fault(&[tls, ("RAFT_CLIENT_ADVERTISE", "http://a:1")], "RAFT_CLIENT_ADVERTISE");
     fault(&[("RAFT_CLIENT_ADVERTISE", &"host:2379,".repeat(60))], "RAFT_CLIENT_ADVERTISE");
@@ -418,7 +418,7 @@ fn config_error_says_when_the_conflicting_value_is_a_default() {
 fn default_quota_and_memory_budgets_shrink_under_a_low_memory_limit() {
     let under = |limit: u64, pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().map(|(name, value)| (name.into(), value.into()));
-        NodeConfig::read(pairs, Some(limit)).unwrap_or_else(|faults| panic!("{faults}")).view()
+        Config::read(pairs, Some(limit)).unwrap_or_else(|faults| panic!("{faults}"))
     };
     let mebibytes = |config: &Config| {
         let ClientLimits { request_memory_bytes, watch_memory_bytes, .. } = config.client_limits;

@@ -78,7 +78,7 @@ fn alternative_spellings_of_a_value_parse_to_the_same_config() {
     }
     let week = AutoCompaction::Period(Duration::from_hours(168));
     assert_eq!(config(&[("RAFT_AUTO_COMPACTION_RETENTION", "7d")]).auto_compaction, week);
-    assert!(config(&[("RAFT_PREFERRED_LEADER", "yes")]).preferred_leader);
+    assert_eq!(config(&[("RAFT_PREFERRED_LEADER", "yes")]).role.priority, 100);
 }
 
 #[test]

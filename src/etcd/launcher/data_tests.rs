@@ -20,7 +20,7 @@ fn root(directories: &[&str]) -> TempDir {
 }
 
 /// Runs the launcher with `line`. Capitalised words are variables, and `~` stands for `root`.
-fn launched(root: &TempDir, line: &str) -> Result<NodeConfig, String> {
+fn launched(root: &TempDir, line: &str) -> Result<Config, String> {
     let line = line.replace('~', &root.path().display().to_string());
     let is_variable = |word: &&str| word.starts_with(|first: char| first.is_ascii_uppercase());
     let (variables, arguments): (Vec<&str>, Vec<&str>) = line.split(' ').partition(is_variable);

@@ -29,7 +29,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::config::{self, NodeConfig};
+use crate::config::{self, Config};
 
 use input::{Command, ETCD_PREFIX};
 use translation::Translation;
@@ -50,7 +50,7 @@ type Environment = BTreeMap<String, OsString>;
 #[derive(Debug)]
 pub enum Launch {
     /// Run a node. The configuration includes a warning for each ignored setting.
-    Run(Box<NodeConfig>),
+    Run(Box<Config>),
     /// Print the equivalent `RAFT_*` variables.
     PrintEnv {
         /// One `NAME=value` per line.
@@ -93,7 +93,7 @@ pub struct DryRun {
     /// Report lines that describe how each setting is treated.
     pub(crate) fates: Vec<String>,
     /// The resulting configuration, or one line for each error.
-    pub(crate) config: Result<NodeConfig, String>,
+    pub(crate) config: Result<Config, String>,
 }
 
 impl DryRun {
@@ -101,7 +101,7 @@ impl DryRun {
     /// variables are used untranslated.
     fn of_pod(environment: Environment) -> Self {
         let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
-        let config = NodeConfig::for_this_process(pairs).map_err(|faults| faults.to_string());
+        let config = Config::for_this_process(pairs).map_err(|faults| faults.to_string());
         let mut fates = vec!["the RAFT_* variables of this pod".to_owned()];
         fates.extend(config.iter().flat_map(|config| config.warnings.clone()));
         Self { action: Action::Report, fates, config }
@@ -170,10 +170,7 @@ fn launch_in(
 /// Builds the configuration from the translated variables and the other `RAFT_*` variables.
 /// Translated variables take precedence: an image may set `RAFT_DATA_DIR`, but etcd's flags
 /// determine where the data is.
-fn configure(
-    translation: &Translation,
-    mut environment: Environment,
-) -> Result<NodeConfig, String> {
+fn configure(translation: &Translation, mut environment: Environment) -> Result<Config, String> {
     let mut warnings = translation.warnings.clone();
     environment.retain(|name, _| !name.starts_with(ETCD_PREFIX));
     for (name, value) in &translation.variables {
@@ -182,7 +179,7 @@ fn configure(
         }
     }
     let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
-    let mut config = NodeConfig::for_this_process(pairs).map_err(|faults| {
+    let mut config = Config::for_this_process(pairs).map_err(|faults| {
         let lines = faults.iter().map(|fault| match &translation.labels(&fault.variable)[..] {
             [] => fault.to_string(),
             labels => format!("{fault} (from {})", labels.join(", ")),

@@ -20,7 +20,7 @@ pub(super) fn launched(line: &str) -> Result<Launch, String> {
     launch(&arguments, variables.map(|(name, value)| (name.into(), value.into())))
 }
 
-fn config(line: &str) -> NodeConfig {
+fn config(line: &str) -> Config {
     match launched(line) {
         Ok(Launch::Run(full)) => *full,
         other => panic!("{line}: {other:?}"),
@@ -38,7 +38,7 @@ pub(super) fn from_file(text: impl AsRef<[u8]>, line: &str) -> Result<Launch, St
 }
 
 #[track_caller]
-pub(super) fn assert_warnings(config: &NodeConfig, beginnings: &[&str]) {
+pub(super) fn assert_warnings(config: &Config, beginnings: &[&str]) {
     let warnings = &config.warnings;
     let fits = |beginning: &&str| warnings.iter().any(|line| line.starts_with(beginning));
     assert!(warnings.len() == beginnings.len() && beginnings.iter().all(fits), "{warnings:#?}");
@@ -339,8 +339,8 @@ fn output_of_print_env_gives_the_same_configuration_as_the_etcd_flags() {
         panic!("nothing is printed");
     };
     let pairs = variables.lines().map(|line| line.split_once('=').expect("NAME=value"));
-    let converted = NodeConfig::from_pairs(pairs).expect("valid");
-    assert_eq!(NodeConfig { warnings, ..converted }, config(&line));
+    let converted = Config::from_pairs(pairs).expect("valid");
+    assert_eq!(Config { warnings, ..converted }, config(&line));
 }
 
 #[test]

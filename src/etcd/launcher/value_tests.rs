@@ -8,18 +8,18 @@ use crate::net::tls::CallerNames;
 use super::tests::{assert_warnings, from_file, launched};
 use super::*;
 
-fn running(launched: Result<Launch, String>) -> NodeConfig {
+fn running(launched: Result<Launch, String>) -> Config {
     match launched {
         Ok(Launch::Run(config)) => *config,
         other => panic!("{other:?}"),
     }
 }
 
-fn of_flags(line: &str) -> NodeConfig {
+fn of_flags(line: &str) -> Config {
     running(launched(line))
 }
 
-fn of_file(text: impl AsRef<[u8]>) -> NodeConfig {
+fn of_file(text: impl AsRef<[u8]>) -> Config {
     running(from_file(text, ""))
 }
 

@@ -4,7 +4,7 @@
 mod remedies;
 mod text;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{Member, Position};
 use crate::net::address::HostPort;
 use crate::node::survey::Stall;
@@ -126,7 +126,7 @@ pub enum Cause {
 
 impl Cause {
     /// The cause and its remedy, in one line.
-    pub fn explain(&self, config: &NodeConfig) -> String {
+    pub fn explain(&self, config: &Config) -> String {
         match self.remedy(config).render(config) {
             remedy if remedy.is_empty() => self.describe(config),
             remedy => format!("{}. {remedy}", self.describe(config)),
@@ -160,7 +160,7 @@ impl Cause {
         }
     }
 
-    pub fn into_error(self, config: &NodeConfig) -> StartError {
+    pub fn into_error(self, config: &Config) -> StartError {
         let why = self.explain(config);
         let variable = match self {
             Self::Fenced(_, fence) => return StartError::Fenced(fence),

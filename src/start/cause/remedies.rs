@@ -1,7 +1,7 @@
 //! The remedy for each cause. No remedy deletes data, or lets an empty member form a cluster while
 //! another member may have data.
 
-use crate::config::{BootstrapPolicy, NodeConfig};
+use crate::config::{BootstrapPolicy, Config};
 use crate::net::address::HostPort;
 use crate::node::survey::Stall;
 use crate::raft::NodeId;
@@ -29,7 +29,7 @@ const FROM_ETCD: &str = "docs/from-etcd.md";
 impl Cause {
     /// What the operator can do about this cause. If `RAFT_RESTORE` is already set, the advice to
     /// restore a backup is replaced by the steps that this restore still needs.
-    pub fn remedy(&self, config: &NodeConfig) -> Remedy {
+    pub fn remedy(&self, config: &Config) -> Remedy {
         let mut remedy = self.usual_remedy(config);
         mutate!(RestoreAdvisesRestore => return remedy);
         let restore = remedy.choices.iter().position(|choice| choice.actions == [RestoreBackup]);
@@ -39,7 +39,7 @@ impl Cause {
         remedy
     }
 
-    fn missing_restore_steps(&self, config: &NodeConfig) -> Remedy {
+    fn missing_restore_steps(&self, config: &Config) -> Remedy {
         let mut steps = Vec::new();
         steps.extend(config.force_new_cluster.map(|_| Unset(Variable::Force)));
         steps.extend((config.bootstrap == BootstrapPolicy::Never).then_some(AllowBootstrap));
@@ -60,7 +60,7 @@ impl Cause {
     }
 
     #[allow(clippy::too_many_lines, reason = "a table")]
-    fn usual_remedy(&self, config: &NodeConfig) -> Remedy {
+    fn usual_remedy(&self, config: &Config) -> Remedy {
         let configured = || config.other_members().iter().map(ToString::to_string).collect();
         let or_lost = |remedy: Remedy| {
             remedy.or(When::MajorityIsLost, [Force]).or(When::NoMemberHasData, [RestoreBackup])
@@ -278,7 +278,7 @@ fn confirm(code: String) -> Remedy {
         .or(When::Otherwise, [Unset(Variable::Force)])
 }
 
-fn after_refusal(config: &NodeConfig, by: &HostPort, why: Why) -> Vec<Action> {
+fn after_refusal(config: &Config, by: &HostPort, why: Why) -> Vec<Action> {
     let contacts = vec![by.to_string()];
     match why {
         Why::IdSpent(free) => as_new_member(config, Some(free), contacts),
@@ -293,7 +293,7 @@ fn after_refusal(config: &NodeConfig, by: &HostPort, why: Why) -> Vec<Action> {
 }
 
 /// The steps to join again with a new id. A pod needs no extra step, because it chooses its own id.
-fn as_new_member(config: &NodeConfig, id: Option<NodeId>, contacts: Vec<String>) -> Vec<Action> {
+fn as_new_member(config: &Config, id: Option<NodeId>, contacts: Vec<String>) -> Vec<Action> {
     let mut actions = Action::rejoin(config, contacts);
     match Deployment::of(config) {
         Deployment::Variables => actions.insert(1, TakeId(id)),
@@ -303,7 +303,7 @@ fn as_new_member(config: &NodeConfig, id: Option<NodeId>, contacts: Vec<String>)
     actions
 }
 
-fn after_fence(config: &NodeConfig, id: NodeId, fence: &Fence) -> Remedy {
+fn after_fence(config: &Config, id: NodeId, fence: &Fence) -> Remedy {
     let reporter = fence.reporter.iter().map(|reporter| reporter.address.clone());
     let contacts =
         if fence.contacts.is_empty() { reporter.collect() } else { fence.contacts.clone() };
@@ -348,7 +348,7 @@ fn after_fence(config: &NodeConfig, id: NodeId, fence: &Fence) -> Remedy {
 
 /// The steps by which root adds this node. The cluster chooses the id, and replaces no member. A
 /// dead member is removed first, because a quorum of the larger cluster would need this node.
-fn by_addition(config: &NodeConfig) -> Vec<Action> {
+fn by_addition(config: &Config) -> Vec<Action> {
     let mut steps = vec![Stop(Party::ThisProcess)];
     steps.extend(config.replaces.map(|old| RemoveMembers(vec![old.get()])));
     steps.push(AddMember);
@@ -357,7 +357,7 @@ fn by_addition(config: &NodeConfig) -> Vec<Action> {
     steps
 }
 
-fn beside_misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> Remedy {
+fn beside_misplaced_data(config: &Config, misplaced: &Misplaced) -> Remedy {
     match misplaced {
         Misplaced::DatabaseInOwn(_) => {
             Remedy::of(When::ToImport, [OnAllMembers(vec![Correct(Correction::EtcdDataDir)])])

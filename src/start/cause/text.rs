@@ -1,7 +1,7 @@
 //! The description of each cause. The text for a wait has no subject, because the caller puts "this
 //! member" before it.
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{Member, Position};
 use crate::node::survey::Stall;
 use crate::raft::NodeId;
@@ -16,7 +16,7 @@ use super::Cause;
 
 impl Cause {
     #[allow(clippy::too_many_lines, reason = "a table")]
-    pub fn describe(&self, config: &NodeConfig) -> String {
+    pub fn describe(&self, config: &Config) -> String {
         let directory = config.data_dir.display();
         match self {
             Self::Fenced(id, fence) => fenced(config, *id, fence),
@@ -203,7 +203,7 @@ impl Cause {
 }
 
 pub(super) fn foreign(
-    config: &NodeConfig,
+    config: &Config,
     found: storage::Identity,
     expected: storage::Identity,
 ) -> StartError {
@@ -215,7 +215,7 @@ fn details(items: &[String]) -> String {
     if items.is_empty() { String::new() } else { format!(" ({})", items.join("; ")) }
 }
 
-fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
+fn waiting_pod(config: &Config, wait: &Wait) -> String {
     let pod = config.pod.as_ref().expect("only a pod has this cause");
     let names = |pods: &[u64]| {
         pods.iter().map(|ordinal| pod.address.name_of(*ordinal)).collect::<Vec<_>>().join(", ")
@@ -242,7 +242,7 @@ fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
     }
 }
 
-fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
+fn misplaced_data(config: &Config, misplaced: &Misplaced) -> String {
     let own = config.data_dir.display();
     let file = misplaced.file().display();
     let named = config.etcd_data_dir.clone().unwrap_or_default();
@@ -270,7 +270,7 @@ fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
     }
 }
 
-fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
+fn fenced(config: &Config, id: NodeId, fence: &Fence) -> String {
     let directory = config.data_dir.display();
     // When running as `raft-node etcd`, print ids in hexadecimal, like `etcdctl member list`.
     let shown =

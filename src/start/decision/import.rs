@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
-use crate::config::{ForceNewCluster, LastMember, NodeConfig};
+use crate::config::{Config, ForceNewCluster, LastMember};
 use crate::etcd::data_dir::{Offer, Outcome, Position, Turn, is_outvoted};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
@@ -226,7 +226,7 @@ fn may_revert(copy: &EtcdCopy, report: &Report) -> bool {
 ///
 /// Importing alone needs a confirmation code. Example: members 1, 2 and 3 share a flag file with
 /// `--force-new-cluster`. Without a code that names one member, they would become three clusters.
-pub(crate) fn check_copy(config: &NodeConfig, copy: &EtcdCopy) -> Result<bool, Box<Cause>> {
+pub(crate) fn check_copy(config: &Config, copy: &EtcdCopy) -> Result<bool, Box<Cause>> {
     if let Some(why) = copy.crossed(config) {
         return Err(Box::new(Cause::Crossed(why)));
     }

@@ -15,7 +15,7 @@ mod tests;
 
 use std::ops::ControlFlow::{Break, Continue};
 
-use crate::config::{BootstrapPolicy, ForceNewCluster, NodeConfig};
+use crate::config::{BootstrapPolicy, Config, ForceNewCluster};
 use crate::node::survey::{Formation, restored_cluster_id};
 use crate::raft::{Configuration, NodeId};
 use crate::storage::{self, Fence, FenceReason};
@@ -39,22 +39,18 @@ pub(super) use step::{
 };
 
 /// The next step of the first phase, which determines the member's id.
-pub(super) fn identify(config: &NodeConfig, facts: &StartFacts) -> Decision<IdentifyAct> {
+pub(super) fn identify(config: &Config, facts: &StartFacts) -> Decision<IdentifyAct> {
     Rules::decide(config, facts, Rules::identify)
 }
 
 /// Decides the next step of an import, once the member has opened its local copy of etcd's data.
-pub(super) fn import(
-    config: &NodeConfig,
-    facts: &StartFacts,
-    own: &Responder,
-) -> Decision<ImportAct> {
+pub(super) fn import(config: &Config, facts: &StartFacts, own: &Responder) -> Decision<ImportAct> {
     Rules::decide(config, facts, |rules| rules.agree(own))
 }
 
 /// The next step of the second phase, which determines the member's cluster.
 pub(super) fn find_cluster(
-    config: &NodeConfig,
+    config: &Config,
     facts: &StartFacts,
     identity: &Identity,
     search: &Search,
@@ -72,7 +68,7 @@ pub(super) fn find_cluster(
 /// The next step of the third phase, which checks the replayed `log`. `has_forced` means that this
 /// start has already forced a new cluster.
 pub(super) fn open(
-    config: &NodeConfig,
+    config: &Config,
     facts: &StartFacts,
     identity: &Identity,
     cluster: &Bootstrap,
@@ -91,7 +87,7 @@ pub(super) fn open(
 
 /// Whether these settings would form a cluster of one on an empty directory. A pod would not,
 /// because it first asks all other pods.
-pub(crate) fn could_form_alone(config: &NodeConfig) -> bool {
+pub(crate) fn could_form_alone(config: &Config) -> bool {
     let is_sole_initial_member = matches!(&config.peers[..], [only] if only.id == config.node_id);
     is_sole_initial_member
         && config.bootstrap != BootstrapPolicy::Never
@@ -100,7 +96,7 @@ pub(crate) fn could_form_alone(config: &NodeConfig) -> bool {
 }
 
 /// Predicts from the directories alone, without asking any peer, why a start would be refused.
-pub(crate) fn refusal(config: &NodeConfig, held: Description) -> Option<Cause> {
+pub(crate) fn refusal(config: &Config, held: Description) -> Option<Cause> {
     let facts = StartFacts { held, ..StartFacts::default() };
     let identity = match identify(config, &facts).step {
         Step::Act(IdentifyAct::Become(identity, _)) => identity,

@@ -4,7 +4,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::raft::NodeId;
@@ -143,7 +143,7 @@ pub(super) fn act<A, T>(act: A) -> Rule<A, T> {
 }
 
 pub(super) struct Rules<'a> {
-    pub(super) config: &'a NodeConfig,
+    pub(super) config: &'a Config,
     pub(super) facts: &'a StartFacts,
     pub(super) held: &'a Description,
     pub(super) warnings: Vec<String>,
@@ -151,7 +151,7 @@ pub(super) struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     pub(super) fn decide<A>(
-        config: &'a NodeConfig,
+        config: &'a Config,
         facts: &'a StartFacts,
         phase: impl FnOnce(&mut Self) -> Rule<A, A>,
     ) -> Decision<A> {

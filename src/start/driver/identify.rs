@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tracing::info;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::start::cause::Cause;
 use crate::start::decision::{self, IdentifyAct, ImportAct, Record};
 use crate::start::description::Description;
@@ -18,7 +18,7 @@ use super::runner::{PhaseFailure, Runner};
 
 impl<'a, P: Platform> Start<'a, P> {
     /// Imports etcd's data if that is due, and waits until the member knows its id.
-    pub async fn identify(config: &'a NodeConfig, platform: P) -> Result<Self, PhaseFailure> {
+    pub async fn identify(config: &'a Config, platform: P) -> Result<Self, PhaseFailure> {
         let mut held = Description::read(platform.files(), config)?;
         held.import.check_unfinished(platform.files(), config)?;
         let mut runner = Runner::new(config, platform, held);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tracing::info;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::replay::{Replayed, replay};
 use crate::node::survey::{NamedBackup, Settings};
@@ -149,7 +149,7 @@ impl<P: Platform> Start<'_, P> {
 
 /// How long a peer's survey can hang at this member's address, if the peers have this member's
 /// timeouts. A call to `localhost` never hangs, because the kernel refuses it at once.
-fn hanging_call(config: &NodeConfig, identity: &Identity) -> Duration {
+fn hanging_call(config: &Config, identity: &Identity) -> Duration {
     if is_placeholder(&identity.address) {
         return Duration::ZERO;
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::survey::{Report, SETTLE_MS};
 use crate::start::cause::Cause;
@@ -38,7 +38,7 @@ impl<E: Into<StartError>> From<E> for PhaseFailure {
 }
 
 impl PhaseFailure {
-    pub(crate) fn into_error(self, config: &NodeConfig) -> StartError {
+    pub(crate) fn into_error(self, config: &Config) -> StartError {
         match self {
             Self::Refused(cause) => cause.into_error(config),
             Self::Failed(error) => error,
@@ -47,7 +47,7 @@ impl PhaseFailure {
 }
 
 pub(super) struct Runner<'a, P> {
-    pub(super) config: &'a NodeConfig,
+    pub(super) config: &'a Config,
     pub(super) platform: P,
     pub(super) facts: StartFacts,
     /// The token of this phase's join requests, once there was one.
@@ -58,7 +58,7 @@ pub(super) struct Runner<'a, P> {
 }
 
 impl<'a, P: Platform> Runner<'a, P> {
-    pub(super) fn new(config: &'a NodeConfig, platform: P, held: Description) -> Self {
+    pub(super) fn new(config: &'a Config, platform: P, held: Description) -> Self {
         let backup_hash = config.restore.as_ref().and_then(|_| platform.backup_hash());
         let facts = StartFacts { held, backup_hash, ..StartFacts::default() };
         Self {
@@ -74,7 +74,7 @@ impl<'a, P: Platform> Runner<'a, P> {
     /// Calls `decide` and carries out the shared steps, until it returns a phase-specific action.
     pub(super) async fn next<A>(
         &mut self,
-        decide: impl Fn(&NodeConfig, &StartFacts) -> Decision<A>,
+        decide: impl Fn(&Config, &StartFacts) -> Decision<A>,
     ) -> Result<A, PhaseFailure> {
         loop {
             self.facts.unix_time = self.platform.unix_time();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::config::{self, NodeConfig};
+use crate::config::{self, Config};
 use crate::etcd::data_dir::{DataDir, Member, Offer, Outcome, Position, Successor};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
@@ -77,7 +77,7 @@ impl EtcdCopy {
     ///
     /// Example: members 1 and 2 get each other's volumes. Each would answer at the other's address,
     /// and no leader would be elected.
-    pub(in crate::start) fn crossed(&self, config: &NodeConfig) -> Option<String> {
+    pub(in crate::start) fn crossed(&self, config: &Config) -> Option<String> {
         let others = self.members.iter().filter(|member| member.id != self.offer.member_id);
         let others: Vec<_> =
             others.map(|member| (member.name.as_str(), member.address())).collect();
@@ -93,7 +93,7 @@ impl EtcdCopy {
 
     /// The cluster that importing this copy creates: with all of etcd's members, or with only this
     /// member if `is_alone`.
-    pub(crate) fn outcome(&self, config: &NodeConfig, is_alone: bool) -> Result<Outcome, String> {
+    pub(crate) fn outcome(&self, config: &Config, is_alone: bool) -> Result<Outcome, String> {
         let mut members = self.members.clone();
         if is_alone {
             members.retain(|member| member.id == self.offer.member_id);
@@ -127,7 +127,7 @@ pub(super) fn has_met(report: &Report, id: NodeId) -> bool {
     report.has_met(id)
 }
 
-fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>, String> {
+fn successors(config: &Config, members: &[Member]) -> Result<Vec<Successor>, String> {
     let successor = |member: &Member| {
         // Derive the id from the name if that is unique, so that a member that loses its whole
         // volume can compute its id again.
@@ -166,7 +166,7 @@ fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>,
 ///
 /// An explicitly advertised address wins. Otherwise etcd's peer URL is kept, if it is usable.
 /// Nobody dials a single etcd, so its URL is often a default such as `localhost`.
-fn address_of_sole_member(config: &NodeConfig, member: &Member) -> HostPort {
+fn address_of_sole_member(config: &Config, member: &Member) -> HostPort {
     let is_derived = identity::lacks_address(config)
         || (identity::is_launched(config)
             && config.peer_advertise.as_str() == config.peer_listen.to_string());
@@ -197,7 +197,7 @@ fn decide<'a>(settings: Place, owner: Place, others: &[Place<'a>]) -> Option<Pla
 }
 
 /// Returns an error text if the data belong to `owner`, but `config` describes one of the `others`.
-pub(crate) fn crossed(config: &NodeConfig, owner: Place, others: &[Place]) -> Option<String> {
+pub(crate) fn crossed(config: &Config, owner: Place, others: &[Place]) -> Option<String> {
     let other = decide((&config.node_name, config.peer_advertise.as_str()), owner, others)?;
     Some(format!(
         "the data belong to the member {:?} at {}, but the settings are those of {:?} at {}",

@@ -7,7 +7,7 @@ use tracing::{info, warn};
 
 use crate::api::etcd::convert;
 use crate::backup::Footprint;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{self, DataDir, History, Outcome, Paths};
 use crate::kv::Machine;
 use crate::node::replay::{self, Replayed};
@@ -31,7 +31,7 @@ pub trait EtcdDirectory: Send + 'static {
     /// The latest term that this member of etcd has seen.
     fn term(&self) -> u64;
     /// The store at the end of the log.
-    fn load(&self, config: &NodeConfig) -> Result<Machine, StartError>;
+    fn load(&self, config: &Config) -> Result<Machine, StartError>;
 }
 
 /// This member's etcd data directory, opened for the import.
@@ -47,7 +47,7 @@ impl OpenCopy {
     /// Locks and reads etcd's directory. Returns `None` while etcd runs on it. Fails if the data
     /// are too large: this member must hold them even if a peer's copy is imported.
     pub(in crate::start) fn open(
-        config: &NodeConfig,
+        config: &Config,
         etcd_dir: &Path,
     ) -> Result<Option<Self>, StartError> {
         let paths = Paths::new(etcd_dir, config.etcd_wal_dir.as_deref());
@@ -90,7 +90,7 @@ impl EtcdDirectory for OpenCopy {
         self.directory.term()
     }
 
-    fn load(&self, config: &NodeConfig) -> Result<Machine, StartError> {
+    fn load(&self, config: &Config) -> Result<Machine, StartError> {
         let etcd = &self.directory;
         let (footprint, history) = self.measured.as_ref().map_err(refusal)?;
         let database_bytes = etcd.database_bytes();
@@ -117,7 +117,7 @@ impl EtcdDirectory for OpenCopy {
 /// imported only afterwards, so the next start repeats an import that is interrupted here.
 pub(in crate::start) fn install(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     etcd: &impl EtcdDirectory,
     is_alone: bool,
     now: Duration,
@@ -184,7 +184,7 @@ fn write_snapshot<D: Disk>(
 
 pub(super) fn replay<F: FileSystem>(
     fs: &F,
-    config: &NodeConfig,
+    config: &Config,
     disk: &F::Disk,
     record: &ImportRecord,
 ) -> Result<Replayed<F::Disk>, StartError> {

@@ -27,7 +27,7 @@ use std::path::Path;
 use tracing::warn;
 
 use crate::api::peer::import::{ImportService, ImportState};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::proto::raft::import_server::ImportServer;
 use crate::storage;
 
@@ -74,7 +74,7 @@ impl ImportFiles {
     /// Reads both import records and compares etcd's files with them, without changing anything.
     pub(crate) fn read(
         fs: &impl FileSystem,
-        config: &NodeConfig,
+        config: &Config,
         own: &Directory,
     ) -> Result<Self, StartError> {
         let mut files = Self::default();
@@ -122,7 +122,7 @@ impl ImportFiles {
     pub(super) fn check_unfinished(
         &mut self,
         fs: &impl FileSystem,
-        config: &NodeConfig,
+        config: &Config,
     ) -> Result<(), StartError> {
         if let Some(record) = self.record.as_ref().filter(|_| self.facts.has_unmarked_data) {
             let disk = fs.open_disk(&config.data_dir)?;
@@ -137,7 +137,7 @@ impl ImportFiles {
 /// counts as unchanged. An unreadable log is an error, because it may have changed.
 fn has_run_again(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     etcd_dir: &Path,
     record: &ImportRecord,
 ) -> Result<bool, String> {
@@ -152,7 +152,7 @@ fn has_run_again(
 /// this, because every restored etcd directory has the same last entry.
 fn is_replaced(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     etcd_dir: &Path,
     record: &ImportRecord,
 ) -> Result<bool, String> {
@@ -173,14 +173,14 @@ pub(crate) fn service(identity: &Identity) -> ImportServer<ImportService> {
     ImportService::server(identity.imported.clone().map(ImportState::Done))
 }
 
-pub(super) fn forget(fs: &impl FileSystem, config: &NodeConfig) -> Result<(), StartError> {
+pub(super) fn forget(fs: &impl FileSystem, config: &Config) -> Result<(), StartError> {
     let path = own_path(config);
     Ok(fs.remove_file(&path).map_err(|source| storage::Error::Io { path, op: "remove", source })?)
 }
 
 fn write_own(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     record: &ImportRecord,
 ) -> Result<(), StartError> {
     // Opening the disk creates the data directory if it is missing.
@@ -196,7 +196,7 @@ fn write_own(
 /// Writes `record` to both the data directory and etcd's directory, unless it is there already.
 pub(super) fn write_records(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     record: &ImportRecord,
 ) -> Result<(), StartError> {
     write_own(fs, config, record)?;
@@ -225,7 +225,7 @@ pub(crate) fn refusal(why: impl Display) -> StartError {
     StartError::File { variable: "RAFT_ETCD_DATA_DIR", why: why.to_string() }
 }
 
-fn unreadable(cause: &str, config: &NodeConfig) -> StartError {
+fn unreadable(cause: &str, config: &Config) -> StartError {
     refusal(format!(
         "etcd's files cannot be read, so it is unknown whether etcd has run again since the \
          import: {cause}. If etcd has not run, move `member` and the logs in any --wal-dir away: \

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::{Outcome, Position, Successor};
 use crate::start::file_system::FileSystem;
 use crate::start::json_file;
@@ -16,7 +16,7 @@ use crate::start::json_file;
 /// The format version of the record. Version 1 lacks the checksums and `is_retired`.
 const VERSION: u32 = 2;
 
-pub(super) fn own_path(config: &NodeConfig) -> PathBuf {
+pub(super) fn own_path(config: &Config) -> PathBuf {
     config.data_dir.join("imported")
 }
 

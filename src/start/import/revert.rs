@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 
 pub(crate) const FILE: &str = "way-back";
 /// The only file that release 0.3.0 writes for a revert. It exists if `--wal-dir` was set.
@@ -22,7 +22,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(crate) fn of(config: &NodeConfig) -> Self {
+    pub(crate) fn of(config: &Config) -> Self {
         let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
         let data_dir = absolute(&config.etcd_data_dir);
         let wal_dir = absolute(&config.etcd_wal_dir);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::etcd::data_dir::Outcome;
 use crate::kv::Store;
 use crate::raft::Configuration;
@@ -70,7 +70,7 @@ pub(crate) fn began_empty(fs: &impl FileSystem, directory: &Path) -> bool {
 
 /// Writes the note file, so that etcd cannot form an empty cluster in this directory. Called when
 /// an empty member learns that other members have data.
-pub(crate) fn keep_etcd_out(fs: &impl FileSystem, config: &NodeConfig, is_launched: bool) {
+pub(crate) fn keep_etcd_out(fs: &impl FileSystem, config: &Config, is_launched: bool) {
     if let Some(files) =
         EtcdFiles::find(fs, config, is_launched).filter(|files| files.records.is_empty())
     {
@@ -97,7 +97,7 @@ impl<F: FileSystem> EtcdFiles<F> {
     /// Finds the etcd files to move away. Returns `None` if nothing is left to do. Under `raft-node
     /// etcd`, the result can be `Some` even without an import, because a file must still be written
     /// that keeps etcd from starting here.
-    fn find(fs: &F, config: &NodeConfig, is_launched: bool) -> Option<Self> {
+    fn find(fs: &F, config: &Config, is_launched: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| fs.is_dir(directory))?;
         let files = Self::of(fs, config, directory);
         let is_done = match files.records.first() {
@@ -110,7 +110,7 @@ impl<F: FileSystem> EtcdFiles<F> {
         (!is_done).then_some(files)
     }
 
-    pub(crate) fn of(fs: &F, config: &NodeConfig, directory: &Path) -> Self {
+    pub(crate) fn of(fs: &F, config: &Config, directory: &Path) -> Self {
         let read = |path: PathBuf| ImportRecord::read(fs, &path).ok()?.map(|record| (path, record));
         let records = [own_path(config), marker_path(directory)].into_iter().filter_map(read);
         Self {
@@ -127,7 +127,7 @@ impl<F: FileSystem> EtcdFiles<F> {
     /// The etcd files that a member of cluster `cluster_id` must move away once they are stale.
     pub fn to_retire(
         fs: &F,
-        config: &NodeConfig,
+        config: &Config,
         identity: &Identity,
         cluster_id: u64,
     ) -> Option<Self> {

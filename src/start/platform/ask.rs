@@ -12,7 +12,7 @@ use tonic::{Code, Extensions, Request, Status};
 use crate::api::health_client;
 use crate::api::peer::import::{self, ImportState};
 use crate::api::peer::{survey, vacant};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::proto::TOKEN_KEY;
@@ -38,7 +38,7 @@ const NO_PEER_PORT: &str = "the member at that address waits to restore a backup
     addresses to join, not client addresses";
 
 pub(super) struct Asker<'a> {
-    pub(super) config: &'a NodeConfig,
+    pub(super) config: &'a Config,
     pub(super) client: &'a PeerClient,
 }
 

@@ -14,7 +14,7 @@ use crate::api::peer::callers::Callers;
 use crate::api::peer::import::ImportService;
 use crate::api::peer::survey::{Call, SurveyService};
 use crate::api::peer::vacant;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::node::survey::Report;
 use crate::os::sync::MutexExt;
 use crate::os::threads::{end_runtime, runtime, start_thread};
@@ -55,7 +55,7 @@ impl Surveys {
 
 impl EarlyPort {
     pub(super) fn open(
-        config: &NodeConfig,
+        config: &Config,
         security: &Security,
         listeners: Vec<TcpListener>,
         shown: Shown,
@@ -102,7 +102,7 @@ impl EarlyPort {
 }
 
 fn routes(
-    config: &NodeConfig,
+    config: &Config,
     security: &Security,
     shown: &Shown,
     calls: mpsc::Sender<Call>,

@@ -6,7 +6,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Extensions, Request, Status};
 
 use crate::api::peer::root_proof::Permit;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::os::threads::off_loop;
 use crate::proto::raft as wire;
@@ -32,7 +32,7 @@ const TOO_OLD: &str = "the contacted member's release knows no replicas. Upgrade
     name a member of release 0.3.0 or later in RAFT_JOIN";
 
 pub(super) async fn send(
-    config: &NodeConfig,
+    config: &Config,
     client: &PeerClient,
     applicant: &Applicant,
     join_target: &HostPort,
@@ -70,7 +70,7 @@ pub(super) async fn send(
 
 /// The proof of root's password, if `refusal` asks for one and this node has the password.
 async fn root_proof(
-    config: &NodeConfig,
+    config: &Config,
     request: &wire::JoinRequest,
     refusal: &Status,
 ) -> Option<Vec<u8>> {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tracing::warn;
 
 use crate::backup::Backup;
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::os::sync::MutexExt;
@@ -52,7 +52,7 @@ impl Awaited {
 }
 
 pub(crate) struct RealPlatform<'a> {
-    config: &'a NodeConfig,
+    config: &'a Config,
     security: Security,
     pub(crate) awaited: Awaited,
     /// The peer port's sockets, if the node under construction has already bound them.
@@ -65,7 +65,7 @@ pub(crate) struct RealPlatform<'a> {
 }
 
 impl<'a> RealPlatform<'a> {
-    pub(crate) fn new(config: &'a NodeConfig, security: Security, awaited: Awaited) -> Self {
+    pub(crate) fn new(config: &'a Config, security: Security, awaited: Awaited) -> Self {
         let began = Instant::now();
         Self {
             config,

@@ -9,7 +9,7 @@ mod volume;
 
 use tracing::warn;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::raft::NodeId;
 use crate::storage;
 
@@ -22,7 +22,7 @@ pub(super) use volume::derive_secret;
 pub(crate) use volume::{BITNAMI_RECORD, check_layout, derives_secret, may_write};
 
 /// Checks the volume, clears an old deletion marker, and writes the derived peer secret.
-pub(crate) fn prepare(config: &NodeConfig) -> Result<(), StartError> {
+pub(crate) fn prepare(config: &Config) -> Result<(), StartError> {
     let Some(pod) = &config.pod else { return Ok(()) };
     // Check before writing, so that a start as the wrong user leaves no unreadable files behind.
     volume::check_layout(config, pod)?;
@@ -33,7 +33,7 @@ pub(crate) fn prepare(config: &NodeConfig) -> Result<(), StartError> {
 /// Moves any old data directory aside, and records the `chosen` member on the volume.
 pub(super) fn begin(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     volume: Volume,
     chosen: &ChosenMember,
 ) -> Result<(), StartError> {
@@ -54,11 +54,7 @@ pub(super) fn begin(
 }
 
 /// Records that the member has been removed, so that a later pod may set its data aside.
-pub fn record_removal(
-    fs: &impl FileSystem,
-    config: &NodeConfig,
-    id: NodeId,
-) -> Result<(), StartError> {
+pub fn record_removal(fs: &impl FileSystem, config: &Config, id: NodeId) -> Result<(), StartError> {
     match config.pod {
         Some(_) => Ok(storage::REMOVED.write(&fs.open_disk(&config.data_dir)?, id.get())?),
         None => Ok(()),
@@ -67,7 +63,7 @@ pub fn record_removal(
 
 /// Records the pod's UID once the member has a leader. If the member is removed later, the same pod
 /// then waits to be deleted instead of joining again.
-pub fn record_service(fs: &impl FileSystem, config: &NodeConfig) {
+pub fn record_service(fs: &impl FileSystem, config: &Config) {
     let Some(pod) = &config.pod else { return };
     let written =
         fs.open_disk(&config.data_dir).and_then(|disk| storage::SERVED_IN.write(&disk, pod.uid));

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
-use crate::config::{NodeConfig, Peer, Pod, RootPassword};
+use crate::config::{Config, Peer, Pod, RootPassword};
 use crate::start::error::StartError;
 use crate::start::file_system::{FileSystem, RealFileSystem};
 use crate::storage;
@@ -41,7 +41,7 @@ pub struct ChosenMember {
 }
 
 impl ChosenMember {
-    fn path(config: &NodeConfig, pod: &Pod) -> PathBuf {
+    fn path(config: &Config, pod: &Pod) -> PathBuf {
         pod.volume.join(if config.etcd_data_dir.is_some() { BITNAMI_RECORD } else { OWN })
     }
 
@@ -54,7 +54,7 @@ impl ChosenMember {
 
     pub(in crate::start) fn read(
         fs: &impl FileSystem,
-        config: &NodeConfig,
+        config: &Config,
         pod: &Pod,
     ) -> Result<Option<Self>, StartError> {
         let path = Self::path(config, pod);
@@ -93,7 +93,7 @@ impl ChosenMember {
     pub(in crate::start) fn write(
         &self,
         fs: &impl FileSystem,
-        config: &NodeConfig,
+        config: &Config,
     ) -> Result<(), StartError> {
         let Some(pod) = &config.pod else { return Ok(()) };
         replace(fs, &Self::path(config, pod), &self.render(), 0o644)
@@ -102,7 +102,7 @@ impl ChosenMember {
 
 /// Refuses a volume whose layout (this chart's or Bitnami's) does not match the settings, because
 /// its data would be ignored. Also checks that etcd's directory is writable.
-pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
+pub(crate) fn check_layout(config: &Config, pod: &Pod) -> Result<(), StartError> {
     if config.etcd_data_dir.is_some() && !config.awaits_import() && pod.volume.join(OWN).exists() {
         return Err(refusal(
             "this volume was created by a Helm release without Bitnami's values. To keep its \
@@ -149,7 +149,7 @@ pub(crate) fn may_write(directory: &Path) -> bool {
 /// that name. Returns the new path, or `None` if the member had no directory.
 pub(super) fn set_aside(
     fs: &impl FileSystem,
-    config: &NodeConfig,
+    config: &Config,
     pod: &Pod,
     name: &str,
 ) -> Result<Option<PathBuf>, StartError> {
@@ -167,14 +167,14 @@ pub(super) fn set_aside(
     Ok(Some(aside))
 }
 
-pub(crate) fn derives_secret(config: &NodeConfig) -> bool {
+pub(crate) fn derives_secret(config: &Config) -> bool {
     config.pod.as_ref().is_some_and(|pod| config.peer_secret_file == Some(pod.volume.join(SECRET)))
 }
 
 /// Derives the peer secret from the root password, if `RAFT_PEER_SECRET_FILE` is the volume's
 /// `peer-secret` file. All pods then get the same secret, however the chart is rendered. Returns
 /// whether the secret has changed.
-pub(in crate::start) fn derive_secret(config: &NodeConfig) -> Result<bool, StartError> {
+pub(in crate::start) fn derive_secret(config: &Config) -> Result<bool, StartError> {
     let Some(pod) = config.pod.as_ref().filter(|_| derives_secret(config)) else {
         return Ok(false);
     };

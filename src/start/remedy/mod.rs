@@ -4,7 +4,7 @@
 mod conditions;
 mod objects;
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::tls::PeerIdentity;
 use crate::raft::NodeId;
 use crate::storage::Fence;
@@ -108,7 +108,7 @@ pub(super) enum Deployment {
 }
 
 impl Deployment {
-    pub(super) fn of(config: &NodeConfig) -> Self {
+    pub(super) fn of(config: &Config) -> Self {
         match config.pod {
             Some(_) => Self::Pod,
             None if is_launched(config) => Self::EtcdFlags,
@@ -132,7 +132,7 @@ impl Remedy {
     }
 
     /// Renders the remedy as sentences, without the final full stop.
-    pub fn render(&self, config: &NodeConfig) -> String {
+    pub fn render(&self, config: &Config) -> String {
         let sentence = |Choice { when, actions }: &Choice| match (*when, series(actions, config)) {
             (When::Always, steps) => steps[..1].to_uppercase() + &steps[1..],
             (when, steps) => format!("{}, {steps}", when.text()),
@@ -142,7 +142,7 @@ impl Remedy {
     }
 }
 
-fn series(actions: &[Action], config: &NodeConfig) -> String {
+fn series(actions: &[Action], config: &Config) -> String {
     let mut steps: Vec<String> = actions.iter().map(|action| action.render(config)).collect();
     if let [_, .., last] = &mut steps[..] {
         last.insert_str(0, "and ");
@@ -155,7 +155,7 @@ impl Action {
     ///
     /// The member must be configured to join: otherwise emptied members 1 and 2 could form a new
     /// cluster without member 3. Pods need no such setting, because they ask each other first.
-    pub(crate) fn rejoin(config: &NodeConfig, contacts: Vec<String>) -> Vec<Self> {
+    pub(crate) fn rejoin(config: &Config, contacts: Vec<String>) -> Vec<Self> {
         match Deployment::of(config) {
             Deployment::Pod => vec![Self::MoveDataAway],
             _ => vec![Self::MoveDataAway, Self::JoinOnly(contacts), Self::StartAgain],
@@ -163,7 +163,7 @@ impl Action {
     }
 
     #[allow(clippy::too_many_lines, reason = "a table")]
-    fn render(&self, config: &NodeConfig) -> String {
+    fn render(&self, config: &Config) -> String {
         let directory = config.data_dir.display();
         let of_etcd = config.etcd_data_dir.clone().unwrap_or_default();
         let (member, marker) = (of_etcd.join("member"), marker_path(&of_etcd));
@@ -271,7 +271,7 @@ impl Action {
     }
 
     /// The text that is specific to etcd's flags or to a pod. `None` if the default text applies.
-    fn render_for(&self, deployment: Deployment, config: &NodeConfig) -> Option<String> {
+    fn render_for(&self, deployment: Deployment, config: &Config) -> Option<String> {
         let pod = config.pod.as_ref().map(|pod| pod.address.name_of(pod.address.ordinal));
         let pod = pod.unwrap_or_default();
         Some(match (deployment, self) {
@@ -318,6 +318,6 @@ impl Action {
     }
 }
 
-fn url(config: &NodeConfig, address: &str) -> String {
+fn url(config: &Config, address: &str) -> String {
     format!("{}://{address}", if config.peer_tls.is_some() { "https" } else { "http" })
 }

@@ -9,25 +9,25 @@ use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
 use crate::archive::{self, Archive, BackupFile, Error, Limits, RestoreFailure, Target, Usage};
-use crate::config::{ArchiveUrl, ArchivedState, NodeConfig};
+use crate::config::{ArchiveUrl, ArchivedState, Config};
 use crate::start::directory::STAGED_BACKUP;
 use crate::start::error::StartError;
 use crate::start::file_system::{FileSystem, RealFileSystem};
 use crate::storage;
 
 /// The path of the backup: the file in `RAFT_RESTORE`, or the file made from the archive.
-pub(super) fn file(config: &NodeConfig) -> PathBuf {
+pub(super) fn file(config: &Config) -> PathBuf {
     let named = config.restore.clone().expect("a backup is named");
     if ArchivedState::parse(&named).is_some() { config.data_dir.join(STAGED_BACKUP) } else { named }
 }
 
-pub(in crate::start) fn remove_staged(fs: &impl FileSystem, config: &NodeConfig) {
+pub(in crate::start) fn remove_staged(fs: &impl FileSystem, config: &Config) {
     // Ignore errors: usually the file does not exist, and a leftover only takes space.
     drop(fs.remove_file(&config.data_dir.join(STAGED_BACKUP)));
 }
 
 /// If `RAFT_RESTORE` names an archive, converts the archived state to a local backup file.
-pub(in crate::start) async fn stage(config: &NodeConfig) -> Result<(), StartError> {
+pub(in crate::start) async fn stage(config: &Config) -> Result<(), StartError> {
     let Some(state) = config.restore.as_deref().and_then(ArchivedState::parse) else {
         return Ok(());
     };
@@ -60,7 +60,7 @@ fn failed(url: &ArchiveUrl, failure: &RestoreFailure) -> StartError {
     }
 }
 
-async fn replay(config: &NodeConfig, state: ArchivedState, path: &Path) -> Result<(), StartError> {
+async fn replay(config: &Config, state: ArchivedState, path: &Path) -> Result<(), StartError> {
     let ArchivedState { url, revision, history, index } = state;
     let unwritten =
         |error: io::Error| configuration_error(format!("cannot write {}: {error}", path.display()));

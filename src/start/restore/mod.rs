@@ -15,7 +15,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::backup::{self, Backup, Footprint, OnDisk};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::kv::{SnapshotError, is_ahead_of_clock, raised_revision};
 use crate::node::replay::Replayed;
 use crate::node::survey::{backup_fingerprint, restored_cluster_id};
@@ -41,11 +41,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Plans the restore of `backup`. The bump `auto` is derived from `now`, the time since 1970.
-    pub(super) fn new(
-        config: &NodeConfig,
-        backup: Backup,
-        now: Duration,
-    ) -> Result<Self, StartError> {
+    pub(super) fn new(config: &Config, backup: Backup, now: Duration) -> Result<Self, StartError> {
         let saved_revision = backup.revision();
         let raised = raised_revision(saved_revision, now);
         mutate!(AutoBumpConstant => let raised = saved_revision + 1_000_000_000);
@@ -82,7 +78,7 @@ impl Plan {
     /// the id that the cluster would have without a backup.
     pub(super) fn record<D: Disk>(
         self,
-        config: &NodeConfig,
+        config: &Config,
         disk: &D,
         plain: u64,
     ) -> Result<(), storage::Error> {
@@ -95,7 +91,7 @@ impl Plan {
 }
 
 /// Raises the backup's revision by the configured number or, with the bump `auto`, to `chosen`.
-fn bump(config: &NodeConfig, backup: Backup, chosen: Option<i64>) -> Result<Backup, RestoreError> {
+fn bump(config: &Config, backup: Backup, chosen: Option<i64>) -> Result<Backup, RestoreError> {
     let chosen = chosen.filter(|_| config.restore_bump_is_auto);
     let revisions = chosen
         .map_or(config.restore_bump_revision, |revision| revision.abs_diff(backup.revision()));
@@ -106,7 +102,7 @@ fn bump(config: &NodeConfig, backup: Backup, chosen: Option<i64>) -> Result<Back
 
 /// Writes `backup` into the blank directory. Fails if its fingerprint is not the `recorded` one.
 pub(super) fn write<D: Disk>(
-    config: &NodeConfig,
+    config: &Config,
     backup: Backup,
     recorded: u64,
     ancestry: &Ancestry,
@@ -135,7 +131,7 @@ pub(super) fn write<D: Disk>(
 }
 
 /// The content of the backup in `RAFT_RESTORE`. An archive has to be [staged](stage) first.
-pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
+pub(super) fn read(config: &Config) -> Result<Backup, StartError> {
     let path = &archive::file(config);
     check_capacity(path, config)?;
     let open = || {
@@ -161,14 +157,14 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
 
 /// The [hash](Backup::hash) of the backup in `RAFT_RESTORE`, if that is a readable file or a staged
 /// archive.
-pub(super) fn hash(config: &NodeConfig) -> Option<u64> {
+pub(super) fn hash(config: &Config) -> Option<u64> {
     let path = Some(archive::file(config)).filter(|path| path.is_file())?;
     backup::hash(&OnDisk::open(&path).ok()?).ok()
 }
 
 /// Fails if the backup does not fit into memory. Other errors are left to the actual read. The
 /// quota is not checked: the backup of a full store exceeds it, and must still be restorable.
-fn check_capacity(path: &Path, config: &NodeConfig) -> Result<(), StartError> {
+fn check_capacity(path: &Path, config: &Config) -> Result<(), StartError> {
     if config.memory_limit.bytes().is_none() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::net::backoff::Backoff;
 use crate::node::priority::{self, Observation, Preference, Rank, Voter};
 use crate::node::status::conditions::Conditions;
@@ -37,7 +37,7 @@ const RETRY_MAX: Duration = Duration::from_mins(1);
 /// leadership away. With a raised priority, it requests leadership.
 pub(crate) fn start(
     runtime: &Runtime,
-    config: &NodeConfig,
+    config: &Config,
     handle: &Handle,
     calls: &Arc<OnceLock<PeerCalls>>,
 ) {

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::api::Snapshots;
-use crate::config::{self, NodeConfig};
+use crate::config::{self, Config};
 use crate::handlers::Server;
 use crate::node::Status;
 use crate::node::status::conditions::Conditions;
@@ -93,19 +93,14 @@ struct Backups {
 }
 
 /// Starts the task that writes the backups, if `config` asks for them.
-pub(crate) fn start(
-    runtime: &Runtime,
-    config: &NodeConfig,
-    server: &Server,
-    metrics: &Arc<Metrics>,
-) {
+pub(crate) fn start(runtime: &Runtime, config: &Config, server: &Server, metrics: &Arc<Metrics>) {
     if let Some(backups) = Backups::of(config, server, metrics) {
         runtime.spawn(backups.run());
     }
 }
 
 impl Backups {
-    fn of(config: &NodeConfig, server: &Server, metrics: &Arc<Metrics>) -> Option<Self> {
+    fn of(config: &Config, server: &Server, metrics: &Arc<Metrics>) -> Option<Self> {
         let settings = config.backups.clone()?;
         let cluster_id = server.handle().status().cluster_id;
         Some(Self {

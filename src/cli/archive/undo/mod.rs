@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::archive::{Change as Archived, Moment, Target, Window};
 use crate::cli::client::{Access, Client, NO_PASSWORD};
-use crate::config::NodeConfig;
+use crate::config::Config;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::mvccpb::KeyValue;
 
@@ -43,7 +43,7 @@ const DONE_IN_PART: &str =
 
 pub(super) async fn undo(
     mut listed: Listed<'_>,
-    config: &NodeConfig,
+    config: &Config,
     options: &UndoOptions<'_>,
 ) -> Result<(), Refusal> {
     let access = options.connection.access(Some(config)).map_err(Refusal::wrong)?;

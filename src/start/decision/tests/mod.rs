@@ -32,9 +32,9 @@ const POD: &str = "NODE_ID=auto NODE_NAME=kv-1 PEER_ADVERTISE=kv-1.kv.prod.svc:1
                    DATA_DIR=/v/d POD_UID=u POD_INITIAL_REPLICAS=1 JOIN=kv-1.kv.prod.svc:1";
 
 /// Parses `NAME=value` pairs, whose names omit the prefix `RAFT_`.
-fn config(variables: &str) -> NodeConfig {
+fn config(variables: &str) -> Config {
     let pairs = variables.split_whitespace().map(|pair| pair.split_once('=').unwrap());
-    NodeConfig::from_pairs(pairs.map(|(name, value)| (format!("RAFT_{name}"), value))).unwrap()
+    Config::from_pairs(pairs.map(|(name, value)| (format!("RAFT_{name}"), value))).unwrap()
 }
 
 /// The launcher's variables for member `a` of an etcd cluster with the members `a`, `b` and `c`.
@@ -48,7 +48,7 @@ fn id(raw: u64) -> NodeId {
 }
 
 /// A directory with data of the cluster that `config` forms.
-fn formed(config: &NodeConfig) -> Directory {
+fn formed(config: &Config) -> Directory {
     let cluster_id = config.cluster_id_of(&config.peers);
     let node_id = config.node_id.into();
     let owner = Some(storage::Identity { cluster_id, node_id });
@@ -99,7 +99,7 @@ impl Case {
     }
 
     /// Runs the startup phases, and returns the first step that the test does not simulate itself.
-    fn run(&mut self, config: &NodeConfig, answers: &[Answer]) -> Step<Act> {
+    fn run(&mut self, config: &Config, answers: &[Answer]) -> Step<Act> {
         if let Some(responder) = self.etcd.clone() {
             let step = self.next(answers, |case| import(config, &case.facts, &responder));
             return map_act(step, Act::Import);
@@ -124,7 +124,7 @@ impl Case {
 }
 
 #[track_caller]
-fn check(config: &NodeConfig, mut case: Case, answers: &[Answer], expected: &Decided) {
+fn check(config: &Config, mut case: Case, answers: &[Answer], expected: &Decided) {
     let step = case.run(config, answers);
     let decided = Decided { step, is_warned: case.is_warned };
     assert_eq!(&decided, expected, "{case:?}");

@@ -99,7 +99,7 @@ pub(super) fn opens_initial(formation: Formation) -> Decided {
 }
 
 /// The cluster of the initial members in `config`.
-pub(super) fn initial_cluster(config: &NodeConfig, formation: Formation) -> Bootstrap {
+pub(super) fn initial_cluster(config: &Config, formation: Formation) -> Bootstrap {
     let peers = Identity::configured(config).peer_addresses();
     let first = Configuration::of_voters(peers.iter().map(|(id, _)| *id));
     let cluster_id = config.cluster_id_of(&config.peers);

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raft_node::config::NodeConfig;
+use raft_node::config::Config;
 use raft_node::node::survey::Formation;
 use raft_node::raft::NodeId;
 use raft_node::start::Identity;
@@ -87,7 +87,7 @@ impl Env {
     }
 
     /// Parses these settings with the production parser. On failure, returns its error message.
-    pub fn config(&self, id: NodeId, formation: Formation) -> Result<Rc<NodeConfig>, String> {
+    pub fn config(&self, id: NodeId, formation: Formation) -> Result<Rc<Config>, String> {
         let formation = if self.has_bitnami_claim {
             Formation::Never
         } else {
@@ -154,10 +154,10 @@ impl Env {
 
 /// Parses `variables`, with a cache. Seeds repeat the same settings, and parsing them each time
 /// would take much of the test's run time.
-fn parse(variables: Variables) -> Result<Rc<NodeConfig>, String> {
+fn parse(variables: Variables) -> Result<Rc<Config>, String> {
     const CACHED_MAX: usize = 10_000;
     thread_local! {
-        static PARSED: RefCell<BTreeMap<Variables, Rc<NodeConfig>>> = RefCell::default();
+        static PARSED: RefCell<BTreeMap<Variables, Rc<Config>>> = RefCell::default();
     }
     PARSED.with_borrow_mut(|parsed| {
         if let Some(config) = parsed.get(&variables) {
@@ -166,7 +166,7 @@ fn parse(variables: Variables) -> Result<Rc<NodeConfig>, String> {
         if parsed.len() > CACHED_MAX {
             parsed.clear();
         }
-        let config = NodeConfig::from_pairs(variables.clone()).map_err(|why| why.to_string())?;
+        let config = Config::from_pairs(variables.clone()).map_err(|why| why.to_string())?;
         Ok(Rc::clone(parsed.entry(variables).or_insert(Rc::new(config))))
     })
 }

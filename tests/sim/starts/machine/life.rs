@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use raft_node::config::NodeConfig;
+use raft_node::config::Config;
 use raft_node::output::exit;
 use raft_node::start::cause::Cause;
 use raft_node::start::description::Description;
@@ -47,7 +47,7 @@ pub struct Rebuild {
 
 /// Runs the startup phases in the same order as `app::starter`.
 async fn live(
-    config: Rc<NodeConfig>,
+    config: Rc<Config>,
     platform: SimPlatform,
     rebuild: Rc<Cell<Option<Rebuild>>>,
 ) -> Result<Infallible, PhaseFailure> {
@@ -75,7 +75,7 @@ async fn live(
 }
 
 impl World {
-    pub fn config(&self, at: usize) -> Result<Rc<NodeConfig>, String> {
+    pub fn config(&self, at: usize) -> Result<Rc<Config>, String> {
         self.hosts[at].env.config(self.hosts[at].id, self.formation)
     }
 
@@ -174,7 +174,7 @@ impl World {
     fn serve(
         &mut self,
         at: usize,
-        config: Rc<NodeConfig>,
+        config: Rc<Config>,
         identity: Identity,
         opened: Opened<SimDisk>,
     ) {

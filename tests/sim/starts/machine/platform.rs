@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::backup::Backup;
-use raft_node::config::NodeConfig;
+use raft_node::config::Config;
 use raft_node::kv::Machine;
 use raft_node::net::address::HostPort;
 use raft_node::node::survey::Report;
@@ -70,7 +70,7 @@ impl EtcdDirectory for OpenEtcd {
         self.data.term
     }
 
-    fn load(&self, _: &NodeConfig) -> Result<Machine, StartError> {
+    fn load(&self, _: &Config) -> Result<Machine, StartError> {
         Ok(self.data.machine())
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use raft_node::config::NodeConfig;
+use raft_node::config::Config;
 use raft_node::kv::Machine;
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::survey::{Applicants, Local, Participation, Settings, Survey};
@@ -99,7 +99,7 @@ pub struct Occupant {
 /// The results of startup that the running process still needs.
 pub struct Role {
     pub token: Option<Token>,
-    pub config: Rc<NodeConfig>,
+    pub config: Rc<Config>,
     /// etcd's files on the volume. `None` once they have become stale and were moved away.
     pub etcd_files: Option<EtcdFiles<Volume>>,
     /// The id of the cluster that the member's settings would form from empty directories.
