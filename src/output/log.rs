@@ -77,7 +77,7 @@ pub fn start(config: &Config, outputs: Outputs) -> Result<(), SystemError> {
         start_thread("log", move || buffer.write_out(&mut writer))?;
     }
     let filter: Targets = config.log_filter.parse().expect("the configuration is checked");
-    let log = tracing_subscriber::registry().with(crate::output::moved::with_old_targets(&filter));
+    let log = tracing_subscriber::registry().with(filter);
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || LineWriter(buffers))
         .log_internal_errors(false)

@@ -145,7 +145,7 @@ impl Platform for RealPlatform<'_> {
             self.logged = BTreeSet::new();
         }
         if waited > WAIT_NOTICE && self.logged.insert(text.clone()) {
-            warn!(target: "raft_node::start::driver", "not ready: this member {text}");
+            warn!("not ready: this member {text}");
         }
         self.awaited.set(text);
     }

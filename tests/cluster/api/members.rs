@@ -9,7 +9,7 @@ use tonic::Code;
 /// their own restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
-    let options = Options::default().env("RAFT_LOG", "info,raft_node::tasks=debug");
+    let options = Options::default().env("RAFT_LOG", "info,raft_node::app::tasks=debug");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     let urls: Vec<String> = cluster
