@@ -28,7 +28,6 @@ use crate::node::NoStore;
 use crate::proto;
 use crate::proto::node::node_registration_server::NodeRegistrationServer;
 use crate::proto::raft::diagnostics_server::DiagnosticsServer;
-use crate::proto::raft::leader_server::LeaderServer;
 use crate::proto::raft::leadership_server::LeadershipServer;
 use crate::proto::raft::membership_server::MembershipServer;
 use crate::proto::raft::replicas_server::ReplicasServer;
@@ -40,7 +39,6 @@ use pipeline::methods;
 pub use crate::net::listener::ClientConnection;
 pub use etcd::cluster::{Scheme, Schemes};
 pub use etcd::snapshot::Snapshots;
-pub use peer::leader::{lease_requests, lease_times};
 pub use peer::registration::RequestVote;
 pub use pipeline::audit::AuditLog;
 pub(crate) use pipeline::budgets::RequestBudgets;
@@ -132,7 +130,6 @@ const PEER_SERVICES: &[&str] = &[
     "raft.v1.Survey",
     "raft.v1.Import",
     "raft.v1.Tunnel",
-    LeaderServer::<peer::leader::LeaderService>::NAME,
     LeadershipServer::<peer::leadership::LeadershipService>::NAME,
     DiagnosticsServer::<peer::diagnostics::DiagnosticsService>::NAME,
     MembershipServer::<peer::membership::MembershipService>::NAME,
@@ -201,7 +198,6 @@ pub(crate) fn peer_routes(
     let (callers, dialer) = (guards.callers.clone(), guards.call_back.dialer.clone());
     let joins = Arc::new(peer::membership::MembershipService::new(membership, guards));
     let services = services
-        .add_service(peer::leader::LeaderService::server(handle.clone(), callers.clone()))
         .add_service(peer::leadership::LeadershipService::server(
             handle.clone(),
             callers.clone(),

@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 
 use crate::api;
 use crate::handlers::{LeaderCalls, PeerContact, PeerReports, TransferCalls};
+use crate::kv::LeaseId;
 use crate::net::tunnel::Tunnel;
 use crate::node::status::conditions::Conditions;
 use crate::node::status::load::CountedSample;
@@ -41,9 +42,18 @@ pub(super) async fn answer(
     questions: Vec<wire::LeaseQuestion>,
     peer: LeaseReply,
 ) {
+    let request = |wire::LeaseQuestion { lease, renews }| LeaseRequest {
+        lease: LeaseId(lease),
+        keep_alive: renews,
+    };
+    let time = |LeaseTime { granted_ttl_s, remaining_s }| wire::LeaseTime {
+        found: true,
+        granted_ttl_s,
+        remaining_s,
+    };
     let (reply, times) = oneshot::channel();
     let event = Event::ForwardedLeaseTimes {
-        requests: api::lease_requests(questions),
+        requests: questions.into_iter().map(request).collect(),
         reply,
         follower: peer.sender(),
         term: peer.term(),
@@ -51,7 +61,7 @@ pub(super) async fn answer(
     // The send fails only if the driver has ended, and then the process ends too.
     drop(driver.send(event).await);
     if let Ok(Ok(times)) = times.await {
-        peer.send(api::lease_times(times));
+        peer.send(times.into_iter().map(|found| found.map_or_default(time)).collect());
     }
 }
 
@@ -79,14 +89,6 @@ impl api::Tunnels for CallsByTransport {
 impl LeaderCalls for CallsByTransport {
     fn lease_times(
         &self,
-        leader: NodeId,
-        requests: Vec<LeaseRequest>,
-    ) -> BoxFuture<'static, Result<Vec<Option<LeaseTime>>, RequestError>> {
-        self.lease_times_in(Term(0), leader, requests)
-    }
-
-    fn lease_times_in(
-        &self,
         term: Term,
         leader: NodeId,
         requests: Vec<LeaseRequest>,
@@ -99,7 +101,7 @@ impl LeaderCalls for CallsByTransport {
         let questions = requests.into_iter().map(question).collect();
         Box::pin(async move {
             let calls = calls.ok_or(RequestError::ConnectionLost)?;
-            let times = calls.lease_times_in(term, leader, questions).await;
+            let times = calls.lease_times(term, leader, questions).await;
             let times = times.map_err(|status| failure(&status))?;
             let time = |time: wire::LeaseTime| {
                 let wire::LeaseTime { found, granted_ttl_s, remaining_s } = time;

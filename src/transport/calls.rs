@@ -126,16 +126,8 @@ impl PeerCalls {
     }
 
     /// Requests the remaining time of leases from `leader`. Retries while the leader is connected.
+    /// A `term` other than 0 confirms to `leader` that this member is still in that term.
     pub async fn lease_times(
-        &self,
-        leader: NodeId,
-        questions: Vec<wire::LeaseQuestion>,
-    ) -> Result<Vec<wire::LeaseTime>, Status> {
-        self.lease_times_in(Term(0), leader, questions).await
-    }
-
-    /// Like [`Self::lease_times`], and confirms to `leader` that this member is still in `term`.
-    pub(crate) async fn lease_times_in(
         &self,
         term: Term,
         leader: NodeId,

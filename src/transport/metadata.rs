@@ -9,7 +9,6 @@
 //! | `raft-address-token-hash` | responses | see `net::address_token` |
 //! | `raft-unreached` | calls | no peer has dialled the sender yet |
 //! | `raft-secret` | calls | the secret of the cluster, if there is one |
-//! | `raft-answers-leases` | both | the sender takes lease requests on its streams |
 //! | `raft-rejected` | permanent refusals | the reason |
 //!
 //! A member that returns under its old id with an empty directory has another directory id, and is
@@ -33,7 +32,6 @@ pub use crate::raft::peer_claim::PeerRejection;
 // `instance` is the protocol's name for a directory id, in all releases.
 const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
 const MET_DIRECTORY_IDS: &str = "raft-met-instances";
-const ANSWERS_LEASES: &str = "raft-answers-leases";
 const REJECTED: &str = "raft-rejected";
 const UNREACHED: &str = "raft-unreached";
 
@@ -44,7 +42,6 @@ const MET_MAX: usize = 8;
 pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
-    announce_leases(metadata);
     add_directory_id(metadata, DIRECTORY_ID, config.directory_id);
     config.address_token.add_to(metadata);
     if let Some(secret) = &config.secret {
@@ -111,16 +108,9 @@ pub(super) fn expects_another_directory(metadata: &MetadataMap, config: &Config)
 pub fn answered<T>(message: T, config: &Config) -> Response<T> {
     let mut response = Response::new(message);
     let metadata = response.metadata_mut();
-    announce_leases(metadata);
     add_directory_id(metadata, DIRECTORY_ID, config.directory_id);
     config.address_token.hash().add_to(metadata);
     response
-}
-
-/// Announces that this member accepts lease requests on its Raft streams. Peers that run release
-/// 0.1.0 need this announcement before they use those streams for lease requests.
-fn announce_leases(metadata: &mut MetadataMap) {
-    metadata.insert(ANSWERS_LEASES, MetadataValue::from_static("1"));
 }
 
 /// Adds a directory id, unless it is zero.

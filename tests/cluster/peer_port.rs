@@ -9,7 +9,6 @@ use harness::{Cluster, Options, eventually};
 use raft_node::proto::node::{NodeInfo, RequestVoteArgs};
 use raft_node::proto::raft as wire;
 use raft_node::proto::raft::diagnostics_client::DiagnosticsClient;
-use raft_node::proto::raft::leader_client::LeaderClient;
 use raft_node::proto::raft::raft_client::RaftClient;
 use tonic::Code;
 
@@ -158,9 +157,6 @@ async fn calls_between_members_are_refused_to_a_stranger() {
         let report = wire::ReportRequest { route, ..<_>::default() };
         let refusal = DiagnosticsClient::new(client.peer_channel()).report(report).await;
         assert_eq!(refusal.expect_err("a report").code(), Code::PermissionDenied);
-        let leases = wire::LeaseTimesRequest { route, ..<_>::default() };
-        let refusal = LeaderClient::new(client.peer_channel()).lease_times(leases).await;
-        assert_eq!(refusal.expect_err("a lease").code(), Code::PermissionDenied);
         let body = Some(wire::forward_request::Body::Hello(<_>::default()));
         let hello = tokio_stream::once(wire::ForwardRequest { route, body, ..<_>::default() });
         let refusal = RaftClient::new(client.peer_channel()).forward(hello).await;

@@ -5,7 +5,6 @@ pub(crate) mod call_back;
 pub(crate) mod callers;
 pub(crate) mod diagnostics;
 pub(crate) mod import;
-pub(crate) mod leader;
 pub(crate) mod leadership;
 pub(crate) mod limits;
 pub(crate) mod membership;

@@ -48,19 +48,13 @@ type Times = Result<Vec<Option<LeaseTime>>, RequestError>;
 /// Calls to the leader, when that is another member.
 pub trait LeaderCalls: Send + Sync {
     /// Sends the requests to `leader`, which handles them like its own [`Handle::lease_times`].
-    fn lease_times(&self, leader: NodeId, requests: Vec<LeaseRequest>)
-    -> BoxFuture<'static, Times>;
-
-    /// Like [`Self::lease_times`], but also confirms to `leader` that this member is still in the
-    /// given term.
-    fn lease_times_in(
+    /// A `term` other than 0 confirms to `leader` that this member is still in that term.
+    fn lease_times(
         &self,
-        _term: Term,
+        term: Term,
         leader: NodeId,
         requests: Vec<LeaseRequest>,
-    ) -> BoxFuture<'static, Times> {
-        self.lease_times(leader, requests)
-    }
+    ) -> BoxFuture<'static, Times>;
 }
 
 /// A request, and where its reply goes.
@@ -223,11 +217,8 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
     let mut statuses = handle.watch_status();
     // Confirm the leader's term only if this member is ready. A member that is not ready may have
     // lost its disk, and forgotten a later term.
-    let call = if status.ready {
-        calls.lease_times_in(status.term, leader, requests)
-    } else {
-        calls.lease_times(leader, requests)
-    };
+    let term = if status.ready { status.term } else { Term(0) };
+    let call = calls.lease_times(term, leader, requests);
     tokio::select! {
         // Check for a leader change first, so that a deposed leader's late reply is discarded.
         biased;

@@ -100,7 +100,8 @@ fn undiallable_leader_still_serves_lease_requests() {
         [3, 5].map(|lease| wire::LeaseQuestion { lease, renews: true }).to_vec();
     let ask = || {
         let (calls, questions) = (node2.transport.calls(), questions.clone());
-        let asked = async move { timeout(TIMEOUT, calls.lease_times(node(1), questions)).await };
+        let asked =
+            async move { timeout(TIMEOUT, calls.lease_times(Term(0), node(1), questions)).await };
         node2.runtime.block_on(asked).expect("an answer in time").map_err(|status| status.code())
     };
     assert_eq!(ask(), Ok(lease_times(&questions)));

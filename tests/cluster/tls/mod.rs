@@ -14,7 +14,7 @@ use raft_node::config::Config;
 use raft_node::net::dial::Dialer;
 use raft_node::net::tls::{Dialling, client_config};
 use raft_node::proto::raft as wire;
-use raft_node::proto::raft::leader_client::LeaderClient;
+use raft_node::proto::raft::diagnostics_client::DiagnosticsClient;
 use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::proto::raft::raft_client::RaftClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -73,8 +73,8 @@ async fn peer_certificate_cannot_be_used_to_claim_another_members_id() {
     assert!(refused.message().contains("does not identify node 2"), "{refused}");
     logs(&mut cluster, 1, "does not identify node 2").await;
 
-    let question = wire::LeaseTimesRequest { route: vote(2).route, questions: Vec::new() };
-    let refused = LeaderClient::new(port.clone()).lease_times(question).await;
+    let report = wire::ReportRequest { route: vote(2).route, ..Default::default() };
+    let refused = DiagnosticsClient::new(port.clone()).report(report).await;
     assert_eq!(refused.expect_err("it is not member 2").code(), Code::PermissionDenied);
     let join = wire::JoinRequest { id: 4, address: "127.0.0.1:1".to_owned(), ..Default::default() };
     let refused = MembershipClient::new(port).join(join).await;
@@ -202,11 +202,11 @@ async fn peers_can_be_identified_by_host_name() {
     let port = Client::dialling(&dialer, 1, &client_addr, &peer_addr).peer_channel();
     let route = Some(wire::Route { cluster: header.cluster_id, from: 2, to: 1 });
     let vote = wire::VoteRequest { route, ..Default::default() };
-    let leases = wire::LeaseTimesRequest { route, ..Default::default() };
+    let report = wire::ReportRequest { route, ..Default::default() };
     let join = wire::JoinRequest { id: 5, address: "127.0.0.1:1".into(), ..Default::default() };
     for refused in [
         RaftClient::new(port.clone()).request_vote(vote).await.map(drop),
-        LeaderClient::new(port.clone()).lease_times(leases).await.map(drop),
+        DiagnosticsClient::new(port.clone()).report(report).await.map(drop),
         MembershipClient::new(port).join(join).await.map(drop),
     ] {
         let refused = refused.expect_err("it is another host");
