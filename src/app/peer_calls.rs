@@ -125,7 +125,9 @@ impl PeerReports for CallsByTransport {
             let (metadata, mut reply, _) =
                 reply.map_err(|status| status.message().to_owned())?.into_parts();
             load.add_counted(std::mem::take(&mut reply.samples).into_iter().map(load_sample));
-            Ok(member_report(reply, conditions(&metadata).unwrap_or_default()))
+            let conditions =
+                conditions(&metadata).ok_or("the report's conditions are unreadable")?;
+            Ok(member_report(reply, conditions))
         })
     }
 
@@ -148,7 +150,7 @@ impl TransferCalls for CallsByTransport {
     fn drain(&self, member: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(calls) = self.0.get() {
-                // Ignore a failure: it means that the member is down, or runs an earlier release.
+                // Ignore a failure: it means that the member is down.
                 drop(calls.drain(member).await);
             }
         })
@@ -159,9 +161,9 @@ impl TransferCalls for CallsByTransport {
             let calls = self.0.get().ok_or(RequestError::ConnectionLost)?;
             let outcome = calls.request_transfer(leader, Some(target)).await;
             outcome.map_err(|status| match status.code() {
-                // A leader of an earlier release refuses leadership transfer requests from peers.
-                // Report `NotLeader`, because the client has to ask that leader directly.
-                Code::Unimplemented | Code::PermissionDenied => RequestError::NotLeader,
+                // Report `NotLeader` if the leader cannot confirm this member as the sender, because
+                // the client then has to ask that leader directly.
+                Code::PermissionDenied => RequestError::NotLeader,
                 _ => failure(&status),
             })
         })
@@ -169,7 +171,6 @@ impl TransferCalls for CallsByTransport {
 }
 
 /// Reads a member's conditions (health facts such as free disk space) from the response metadata.
-/// Earlier releases do not send them.
 fn conditions(metadata: &MetadataMap) -> Option<Conditions> {
     serde_json::from_slice(&metadata.get_bin(CONDITIONS_KEY)?.to_bytes().ok()?).ok()
 }

@@ -36,12 +36,6 @@ pub(super) fn run_for_cluster(connection: &Connection) -> ExitCode {
         // Replace control characters: names come from other machines, and could contain terminal
         // escapes.
         let printable = |text: String| text.replace(char::is_control, " ");
-        if members.is_empty() {
-            let why = format!(
-                "{by} reports no members: --cluster needs release 0.5.0 or later on that member"
-            );
-            return complain(exit::UNHEALTHY, &printable(why));
-        }
         for MemberHealth { name, health } in members {
             say(&printable(match health {
                 Health::Serving => format!("{name} SERVING"),

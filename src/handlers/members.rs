@@ -215,7 +215,8 @@ impl<S> Membership<S> {
         new_member: NewMember,
     ) -> Result<Registered, NotRegistered> {
         let changes = |config: &Configuration| {
-            // Check the replica limit here too: a leader of an earlier release does not enforce it.
+            // Check the replica limit here too, because the leader's refusal does not say which
+            // limit is reached.
             if config.replicas().count() >= REPLICAS_MAX {
                 return Err(NotRegistered::TooManyReplicas);
             }

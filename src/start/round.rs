@@ -26,7 +26,7 @@ pub enum Question {
     /// Asks a member to describe its copy of etcd's data. If `offers` is true, this member also
     /// answers the same question from its peers while it waits.
     Copies { own: Box<Responder>, offers: bool },
-    /// Asks a cluster for its member list. All releases support this request.
+    /// Asks a cluster for its member list.
     Members(Candidate),
     /// Asks whether the peer runs etcd, and lists a started member at the given address.
     Etcd(HostPort),
@@ -142,8 +142,8 @@ pub struct Candidate {
 pub struct Listing {
     /// The id of the member that the cluster lists at the asking node's address.
     pub listed: Option<NodeId>,
-    /// The tokens that the members report. Release 0.2.0 reports none. It also let members join
-    /// with any token, so one cluster may have several.
+    /// The tokens that the members report, if they know theirs. A cluster that grew under release
+    /// 0.2.0 may have several, because its members could join with any token.
     pub tokens: BTreeSet<Token>,
 }
 

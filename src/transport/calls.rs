@@ -180,7 +180,7 @@ impl PeerCalls {
     ///
     /// # Errors
     ///
-    /// The call fails, for example because the member runs an older release without this RPC.
+    /// The call fails, for example because the member is down.
     pub async fn entry_times(
         &self,
         member: NodeId,

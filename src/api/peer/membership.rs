@@ -321,7 +321,8 @@ impl Replicas for MembershipService {
 
 /// Refuses a joining node whose capacity is too small for the cluster's data. The check depends on
 /// the node's role. An existing member keeps its current role; for a new member, `asks_to_vote`
-/// gives the role. Nodes before release 0.4.0 send no capacity, and always pass.
+/// gives the role. A request without a capacity passes, because the check only protects the node
+/// that asks.
 async fn check_capacity(
     membership: &handlers::Membership<NoStore>,
     metadata: &MetadataMap,

@@ -34,9 +34,8 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        // A replica always includes the replica flag in the attributes that it publishes. Otherwise
-        // a leader that runs release 0.2.0 would erase the stored flag. Publishing the flag also
-        // restores it if it was lost while this replica ran release 0.2.0.
+        // Publish the replica flag also if only `RAFT_ROLE` claims it, because that is how a learner
+        // without the flag becomes a replica.
         let is_replica =
             handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };

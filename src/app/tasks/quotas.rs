@@ -11,7 +11,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::handlers::PeerReports;
 use crate::net::backoff::Backoff;
-use crate::node::space::Quota;
 use crate::node::{Handle, LoadHistory};
 use crate::raft::NodeId;
 
@@ -49,10 +48,7 @@ async fn ask(handle: &Handle, peers: &dyn PeerReports, id: NodeId) {
             Ok(Err(_)) | Err(_) => sleep(backoff.wait()).await,
         }
     };
-    // Fall back to a fixed quota for release 0.2.0, which reports only the quota's current size.
-    // Release 0.1.0 reports no quota.
-    let fixed = (report.quota_bytes > 0).then(|| Quota::fixed(report.quota_bytes));
-    if let Some(quota) = report.conditions.quota.or(fixed) {
+    if let Some(quota) = report.conditions.quota {
         handle.space().learn(id, quota);
     }
 }

@@ -75,7 +75,7 @@ async fn members_times(
     join_all(times).await
 }
 
-/// Asks another member for its entry times. Empty if it is down or runs an earlier release.
+/// Asks another member for its entry times. Empty if it is down.
 async fn peer_times(calls: &PeerCalls, id: NodeId, entries: Vec<u64>) -> Vec<EntryTime> {
     let answer = timeout(ANSWER_TIMEOUT, calls.entry_times(id, entries)).await;
     let times = answer.ok().and_then(Result::ok).unwrap_or_default();

@@ -17,7 +17,7 @@ use super::port_log::PortLog;
 use super::traffic::Traffic;
 
 /// Identifies a client's connection to another member. The address alone does not, because a Unix
-/// socket has none. The id alone does not, because 0.5.0 sends none.
+/// socket has none. The id alone does not, because it is unique only within one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     address: Option<SocketAddr>,

@@ -20,7 +20,6 @@ pub use preference::{Observation, Preference};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Priority(pub u16);
 
-/// The default priority also applies to members of earlier releases, which report none.
 impl Default for Priority {
     fn default() -> Self {
         Self(1)

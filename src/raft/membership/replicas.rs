@@ -1,8 +1,7 @@
 //! Replicas: learners that serve clients, and stay learners (ADR 50).
 //!
 //! The configuration marks a replica by a suffix on its published name. No valid member name has
-//! that suffix. This keeps the log format unchanged, so members of earlier releases store and
-//! replicate the mark without understanding it.
+//! that suffix. The suffix is part of the stored format.
 
 use crate::raft::types::{Attributes, Configuration, NodeId};
 

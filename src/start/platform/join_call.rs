@@ -28,9 +28,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// can start without a response.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
-const TOO_OLD: &str = "the contacted member's release knows no replicas. Upgrade that member, or \
-    name a member of release 0.3.0 or later in RAFT_JOIN";
-
 pub(super) async fn send(
     config: &Config,
     client: &PeerClient,
@@ -65,7 +62,7 @@ pub(super) async fn send(
     {
         reply = ask(Some(proof)).await;
     }
-    Ok(reply.map_err(|status| Declined::of(&status, applicant))?.into_inner())
+    Ok(reply.map_err(|status| Declined::of(&status))?.into_inner())
 }
 
 /// The proof of root's password, if `refusal` asks for one and this node has the password.
@@ -86,13 +83,10 @@ fn challenge_in(refusal: &Status) -> Option<&str> {
 }
 
 impl Declined {
-    fn of(status: &Status, applicant: &Applicant) -> Self {
+    fn of(status: &Status) -> Self {
         let id = status.metadata().get(ID_TO_USE_KEY);
         let why =
             match (status.code(), id.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?))) {
-                (Code::Unimplemented, _) if *applicant == Applicant::Replica => {
-                    return Self { why: Why::TooOld, text: TOO_OLD.to_owned() };
-                }
                 (Code::NotFound, _) => Why::NoMember,
                 (Code::FailedPrecondition, Some(id)) => Why::IdSpent(id),
                 (Code::AlreadyExists, Some(id)) => Why::AddressInUse(id),

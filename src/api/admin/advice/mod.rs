@@ -33,8 +33,7 @@ pub(crate) struct Diagnosis {
     /// The name of the member that produced this diagnosis.
     pub(crate) by: String,
     pub(crate) advice: Vec<Advice>,
-    /// The health of each member. Empty if the responder runs a release before 0.5.0.
-    #[serde(default)]
+    /// The health of each member.
     pub(crate) members: Vec<MemberHealth>,
 }
 
