@@ -26,12 +26,6 @@ RAFT_ARCHIVE_URL names the archive.";
 pub(crate) struct Arguments {
     #[command(subcommand)]
     action: Action,
-    // Accept these two flags before the subcommand too, as release 0.2.0 does. They are not global
-    // clap flags, because a second occurrence would then silently override the first.
-    #[arg(long = "history", hide = true, allow_hyphen_values = true)]
-    early_history: Option<String>,
-    #[arg(long = "to", hide = true)]
-    early_to: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -154,17 +148,13 @@ struct Undo {
 }
 
 impl Arguments {
-    fn history(&self) -> Result<Option<&str>, &'static str> {
-        let late = match &self.action {
+    fn history(&self) -> Option<&str> {
+        match &self.action {
             Action::List => None,
             Action::Undo(undo) => undo.choice.history.as_deref(),
             Action::Log(Log { choice, .. })
             | Action::Restore { choice, .. }
             | Action::Verify { choice, .. } => choice.history.as_deref(),
-        };
-        match (self.early_history.as_deref(), late) {
-            (Some(_), Some(_)) => Err("--history is given twice"),
-            (early, late) => Ok(early.or(late)),
         }
     }
 
@@ -196,26 +186,23 @@ impl Arguments {
             }
             Ok::<_, String>(target)
         };
-        let history = self.history()?;
-        Ok(match (&self.action, &self.early_to) {
-            (Action::Restore { to: Some(_), .. }, Some(_)) => Err("--to is given twice")?,
-            (Action::Restore { to, file, .. }, early_to) => {
+        let history = self.history();
+        Ok(match &self.action {
+            Action::Restore { to, file, .. } => {
                 let name = file.to_string_lossy();
-                let to = match to.as_ref().or(early_to.as_ref()) {
+                let to = match to {
                     Some(raw) => target("--to", raw)?,
                     None if is_dated(&name) || Target::parse(&name, now).is_err() => Target::Latest,
                     None => Err(format!("{name:?} is a time or revision: put --to before it"))?,
                 };
                 Command::Restore { to, history, file }
             }
-            (_, Some(_)) => Err("--to must follow `restore` or `undo`")?,
-            (Action::List, _) if history.is_some() => Err("`list` has no flag --history")?,
-            (Action::List, _) => Command::List,
-            (Action::Verify { max_age, .. }, _) => Command::Verify { history, age_max: *max_age },
-            (Action::Log(log), _) => {
+            Action::List => Command::List,
+            Action::Verify { max_age, .. } => Command::Verify { history, age_max: *max_age },
+            Action::Log(log) => {
                 Command::Log(log.options(history, log.selection.window(&mut target)?)?)
             }
-            (Action::Undo(undo), _) => {
+            Action::Undo(undo) => {
                 let aim = match &undo.to {
                     Some(raw) => Aim::State(target("--to", raw)?),
                     None => Aim::Changes(undo.selection.window(&mut target)?),
@@ -322,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn archive_command_accepts_its_flags_before_or_after_the_subcommand() {
-        for line in ["restore --to 5 a=b", "restore a=b --to=5", "--to 5 restore a=b"] {
+    fn archive_command_accepts_its_flags_only_after_the_subcommand() {
+        for line in ["restore --to 5 a=b", "restore a=b --to=5"] {
             let Ok(Command::Restore { to, history: None, file }) = parsed(line) else {
                 panic!("{line}")
             };
             assert_eq!((to, file.to_str()), (Target::Revision(5), Some("a=b")));
         }
-        for line in ["--history h verify", "verify --history=h"] {
+        for line in ["verify --history h", "verify --history=h"] {
             assert!(matches!(parsed(line), Ok(Command::Verify { history: Some("h"), .. })));
         }
         assert!(matches!(parsed("restore -"), Ok(Command::Restore { file, .. }) if file == "-"));
@@ -337,10 +324,9 @@ mod tests {
             assert!(parsed(line).is_ok(), "{line}");
         }
         for wrong in [
-            "--to 1 restore --to 2 f",
-            "--to 5 verify",
-            "--history 9 verify --history 1",
-            "--history h list",
+            "--to 5 restore f",
+            "--history h verify",
+            "verify --to 5",
             "list --history h",
             "restore",
             "restore 14:02",
