@@ -14,7 +14,7 @@ use crate::output::exit;
 
 use super::client::Connection;
 use super::completions::completions;
-use super::kubernetes::{hold, shrink, smoke_test};
+use super::kubernetes::{hold, smoke_test};
 use super::local_member::{Uses, stop, with_local_config};
 use super::outcome::{answer, complain};
 use super::{archive, doctor, health, inspect};
@@ -84,9 +84,6 @@ enum Command {
     /// Kubernetes' preStop hook: wait while the quorum needs this pod
     #[command(hide = true)]
     Hold(hold::Arguments),
-    /// Remove the members of surplus pods, before a scale-down
-    #[command(hide = true)]
-    Shrink(shrink::Arguments),
     /// Write, read and delete a key, and run `doctor`; a mere warning is no failure
     #[command(hide = true)]
     SmokeTest(smoke_test::Arguments),
@@ -130,7 +127,6 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         }
         Command::Stop => stop(),
         Command::Hold(arguments) => hold::run(&arguments),
-        Command::Shrink(arguments) => shrink::run(&arguments),
         Command::SmokeTest(arguments) => smoke_test::run(&arguments),
         Command::Completions { shell } => answer(&completions(shell, CommandLine::command())),
         Command::Version => answer(&version()),

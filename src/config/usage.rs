@@ -115,7 +115,7 @@ Exit codes:
   75  the disk is full: with room, a start may go well
   70  a bug
   1   `health`: not serving; `doctor`, `archive`, `etcd --check`: something needs attention;
-      `stop`, `shrink`, `smoke-test`: it failed";
+      `stop`, `smoke-test`: it failed";
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! Connection flags for commands that run in their own pod and reach the cluster through its
+//! Connection flags for a command that runs in its own pod and reaches the cluster through its
 //! Service.
 
 use std::io::ErrorKind;

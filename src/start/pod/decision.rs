@@ -170,8 +170,7 @@ pub enum Decision {
 /// What a pod waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// The pod waits to be deleted. `raft-node shrink`, which only chart 0.3.0 runs, removes a
-    /// member before its pod is deleted.
+    /// The pod waits to be deleted. Its member was removed while the pod ran.
     Deletion,
     /// The pod waits until these pods, which have data, elect a leader.
     Leader(Vec<u64>),
@@ -202,9 +201,9 @@ pub fn decide(facts: PodFacts) -> Decision {
     match (volume, roster) {
         // A pod with data keeps its member id, whatever the other pods answer.
         (Volume::Data(owner), _) => Decision::Resume(owner),
-        // A pod whose member was just removed waits to be deleted. Example: `raft-node shrink` (run
-        // only by chart 0.3.0) removes member 3, and its container restarts before pod 3 is
-        // deleted. Joining again would leave a dead member in the cluster.
+        // A pod whose member was just removed waits to be deleted. Example: `etcdctl member remove`
+        // removes member 3, and its container restarts before pod 3 is deleted. Joining again would
+        // leave a dead member in the cluster.
         (Volume::Removed { is_same_pod: true, .. }, _) => {
             mutate!(RemovedPodReturns if roster.is_some() && listed.is_none() => {
                 let id = new_id(facts, roster.expect("checked"));
