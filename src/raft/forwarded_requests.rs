@@ -12,7 +12,7 @@ use super::testing::state_encoding::StateEncoder;
 
 /// The forwarded requests that were handled in the present term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ForwardedRequests {
+pub(crate) struct ForwardedRequests {
     /// For each origin, the highest sequence number of a proposal that was appended or refused.
     proposals: BTreeMap<NodeId, u64>,
     /// For each origin, the highest sequence number of a membership change that was handled.
@@ -29,7 +29,7 @@ impl ForwardedRequests {
     ///
     /// Example: leader 1 commits a proposal from member 2, restarts as a follower, and receives a
     /// duplicate. A refusal would wrongly promise member 2 that the proposal had no effect.
-    pub fn after_restart() -> Self {
+    pub(crate) fn after_restart() -> Self {
         let complete = false;
         mutate!(RefusesForgotten => let complete = true);
         Self { proposals: BTreeMap::new(), changes: BTreeMap::new(), complete }
@@ -37,26 +37,26 @@ impl ForwardedRequests {
 
     /// An empty record for a new term. It is marked as covering the whole term, since no request
     /// has been handled in that term yet.
-    pub fn in_new_term() -> Self {
+    pub(crate) fn in_new_term() -> Self {
         Self { complete: true, ..Self::after_restart() }
     }
 
     /// Whether this record covers all forwarded requests of the current term. False after a restart
     /// within the term.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.complete
     }
 
     /// Forgets the requests seen from `origin`. Called when that member starts numbering its
     /// requests from the beginning again.
-    pub fn forget(&mut self, origin: NodeId) {
+    pub(crate) fn forget(&mut self, origin: NodeId) {
         self.proposals.remove(&origin);
         self.changes.remove(&origin);
     }
 
     /// Records a forwarded membership change request. Returns true if the request is certainly new,
     /// and false if it might be a duplicate.
-    pub fn is_fresh_change(&mut self, id: RequestId) -> bool {
+    pub(crate) fn is_fresh_change(&mut self, id: RequestId) -> bool {
         let highest = self.changes.entry(id.origin).or_insert(0);
         let fresh = self.complete && id.sequence > *highest;
         *highest = (*highest).max(id.sequence);
@@ -67,7 +67,7 @@ impl ForwardedRequests {
     ///
     /// Example: the network duplicates member 2's put of `x = a`. If leader 1 appended the copy
     /// too, it could overwrite a later put of `x = b`.
-    pub fn fresh_proposals(
+    pub(crate) fn fresh_proposals(
         &mut self,
         origin: NodeId,
         mut proposals: Vec<Proposal>,
@@ -91,7 +91,7 @@ impl ForwardedRequests {
 #[cfg(feature = "sim")]
 impl ForwardedRequests {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { proposals, changes, complete } = self;
         out.by_member(|out, id| {
             out.number(proposals.get(&id).map_or(0, |sequence| sequence + 1));

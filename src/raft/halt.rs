@@ -22,7 +22,7 @@ const CAMPAIGNS_SKIPPED_MAX: u32 = 4;
 impl RaftNode {
     /// Reports that the state machine cannot apply the entry at `before`. The halt lasts until a
     /// snapshot covers that entry.
-    pub fn apply_halted(&mut self, before: Index) {
+    pub(crate) fn apply_halted(&mut self, before: Index) {
         if before > self.log.applied() {
             self.halt = Some(Halt { before, campaigns_skipped: 0 });
         }

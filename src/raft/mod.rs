@@ -102,13 +102,13 @@
 
 pub mod types;
 
-pub mod message;
+pub(crate) mod message;
 
-pub mod config;
+pub(crate) mod config;
 mod node;
-pub mod notice;
-pub mod ready;
-pub mod status;
+pub(crate) mod notice;
+pub(crate) mod ready;
+pub(crate) mod status;
 
 mod standing;
 mod step;
@@ -133,18 +133,18 @@ mod rng;
 pub mod testing;
 
 pub use config::{Config, Restored};
-pub use election::transfer::TransferError;
-pub use membership::change::{
-    ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, Change, ChangeError, MEMBERS_MAX,
-    REMOVED_MAX, REPLICAS_MAX, TargetRole,
+pub(crate) use membership::change::{
+    ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, MEMBERS_MAX, REMOVED_MAX, REPLICAS_MAX,
 };
+pub use membership::change::{Change, ChangeError, TargetRole};
 pub use message::{Body, Message, Refusal};
 pub use node::RaftNode;
-pub use notice::{Cause, Notice};
-pub use quorum::is_quorum;
+pub(crate) use notice::Cause;
+pub use notice::Notice;
+pub(crate) use quorum::is_quorum;
 pub use ready::{Persist, ReadState, Ready, Role, SoftState};
 pub use replication::snapshot::LogCacheLimits;
-pub use status::{PeerState, PeerStatus, Status};
+pub(crate) use status::PeerState;
 pub use types::{
     Attributes, Configuration, DirectoryId, Entry, EntryId, HardState, Index, NodeId, Payload,
     PersistSeq, Proposal, RequestId, SnapshotMeta, Term, is_current,

@@ -84,7 +84,7 @@ pub struct RaftNode {
 /// Tracks the members that this member's log does not list yet (see `standing`). Holds the ids
 /// learned from peers' member lists, and a rate limit for requesting those lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Standing {
+pub(crate) struct Standing {
     pub(super) confirmed: BTreeSet<NodeId>,
     /// Ticks until the list of members may be requested again.
     pub(super) rest_ticks: u32,
@@ -93,7 +93,7 @@ pub struct Standing {
 /// The state of a member whose state machine has stopped at an entry that it cannot apply (see
 /// `halt`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Halt {
+pub(crate) struct Halt {
     /// The index of the entry that the state machine cannot apply.
     pub(super) before: Index,
     /// How many campaigns this member has skipped because its state machine is halted. A message
@@ -103,7 +103,7 @@ pub struct Halt {
 
 /// Tracks the batches sent to the disk, to tell whether the present term and vote are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct DiskCursor {
+pub(crate) struct DiskCursor {
     /// The latest disk write batch that was handed to the caller.
     pub(super) issued: PersistSeq,
     /// The latest disk write batch that is durable.
@@ -116,19 +116,19 @@ pub struct DiskCursor {
 
 impl DiskCursor {
     /// Records that the term or the vote changed, and must be written.
-    pub fn hard_state_changed(&mut self) {
+    pub(crate) fn hard_state_changed(&mut self) {
         self.dirty = true;
     }
 
     /// Whether the present term and vote are durable.
-    pub fn hard_state_durable(&self) -> bool {
+    pub(crate) fn hard_state_durable(&self) -> bool {
         !self.dirty && self.hard_state_in <= self.done
     }
 }
 
 /// Output that waits for the next `Ready`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     pub(super) messages: Vec<Message>,
     pub(super) reads: Vec<ReadState>,
     pub(super) refused: Vec<(RequestId, Refusal)>,
@@ -211,7 +211,7 @@ impl RaftNode {
 
     /// Advances time by one tick that this member missed because it was not running. The tick
     /// counts towards a leader's next heartbeat, but not towards any election timeout.
-    pub fn tick_late(&mut self) {
+    pub(crate) fn tick_late(&mut self) {
         if self.role.is_leader() {
             self.tick_leader_late();
         }

@@ -8,7 +8,7 @@ use super::types::{EntryId, NodeId, Term};
 
 /// Maximum number of notices in one `Ready`. The excess is dropped, so that a flood of messages
 /// cannot grow the list without bound.
-pub const NOTICES_MAX: usize = 64;
+pub(crate) const NOTICES_MAX: usize = 64;
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -10,13 +10,16 @@ use crate::testpoints::mutate;
 use super::types::{Configuration, NodeId};
 
 /// How many of `voters_count` make a majority.
-pub const fn majority(voters_count: usize) -> usize {
+pub(crate) const fn majority(voters_count: usize) -> usize {
     voters_count / 2 + 1
 }
 
 /// The highest value that a majority of the voters has reached. A joint configuration needs a
 /// majority of each half. Returns `None` if there are no voters.
-pub fn reached<T: Ord + Copy>(config: &Configuration, value: impl Fn(NodeId) -> T) -> Option<T> {
+pub(crate) fn reached<T: Ord + Copy>(
+    config: &Configuration,
+    value: impl Fn(NodeId) -> T,
+) -> Option<T> {
     // Only voters count. Example: if leader 1 could commit an entry with learners 4 and 5, voters 2
     // and 3 could still elect a leader that lacks it.
     let incoming = reached_by(&config.voters, &value)?;
@@ -39,13 +42,13 @@ fn reached_by<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: impl Fn(NodeId) -
 }
 
 /// Whether a quorum agrees; in a joint configuration, a quorum of each half.
-pub fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {
+pub(crate) fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {
     reached(config, agrees) == Some(true)
 }
 
 /// The state of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tally {
+pub(crate) enum Tally {
     /// A quorum granted its votes.
     Won,
     /// So many voters refused that no quorum is possible.
@@ -59,7 +62,7 @@ pub enum Tally {
 /// In a joint configuration, a candidate must win both halves. Otherwise, during a change from {1,
 /// 2, 3} to {3, 4, 5}, members 4 and 5 could elect one leader, while 1 and 2, unaware of the
 /// change, elect another in the same term.
-pub fn tally(config: &Configuration, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
+pub(crate) fn tally(config: &Configuration, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
     let incoming = tally_of(&config.voters, &vote);
     let is_joint = config.is_joint();
     mutate!(JointVoteHalf => let is_joint = false);

@@ -9,7 +9,7 @@ use std::hash::{Hash, Hasher};
 /// tries every timeout anyway, so nodes that differ only in future random numbers must count as
 /// equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rng {
+pub(crate) struct Rng {
     state: u64,
 }
 
@@ -19,14 +19,14 @@ impl Hash for Rng {
 
 impl Rng {
     /// The generator for `seed`. `salt` separates members with the same seed.
-    pub fn new(seed: u64, salt: u64) -> Self {
+    pub(crate) fn new(seed: u64, salt: u64) -> Self {
         let mut rng = Self { state: seed };
         rng.state ^= rng.draw().wrapping_add(salt.wrapping_mul(0xd134_2543_de82_ef95));
         rng
     }
 
     /// The next 64 bits.
-    pub fn draw(&mut self) -> u64 {
+    pub(crate) fn draw(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -35,7 +35,7 @@ impl Rng {
     }
 
     /// A number from `low` to `high`, both included.
-    pub fn between(&mut self, low: u32, high: u32) -> u32 {
+    pub(crate) fn between(&mut self, low: u32, high: u32) -> u32 {
         assert!(low <= high, "an empty range holds no number");
         let width = u64::from(high - low) + 1;
         // Scale 32 random bits to the range by multiplying and shifting. The bias is too small to

@@ -10,7 +10,7 @@ use super::types::{Index, NodeId, RequestId};
 
 /// The role of a member, with its state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum RoleState {
+pub(crate) enum RoleState {
     /// Follows a leader, or waits for one.
     Follower(Follower),
     /// Collects pre-votes, without raising its term.
@@ -23,27 +23,27 @@ pub enum RoleState {
 
 impl RoleState {
     /// The leader state, or `None` if this member has another role.
-    pub fn leader(&self) -> Option<&Leader> {
+    pub(crate) fn leader(&self) -> Option<&Leader> {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
 
     /// The state of a leader, mutably.
-    pub fn leader_mut(&mut self) -> Option<&mut Leader> {
+    pub(crate) fn leader_mut(&mut self) -> Option<&mut Leader> {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
 
     /// The follower state, or `None` if this member has another role.
-    pub fn follower(&self) -> Option<&Follower> {
+    pub(crate) fn follower(&self) -> Option<&Follower> {
         if let Self::Follower(follower) = self { Some(follower) } else { None }
     }
 
     /// The state of a follower, mutably.
-    pub fn follower_mut(&mut self) -> Option<&mut Follower> {
+    pub(crate) fn follower_mut(&mut self) -> Option<&mut Follower> {
         if let Self::Follower(follower) = self { Some(follower) } else { None }
     }
 
     /// The campaign under way, whether for pre-votes or for votes.
-    pub fn candidacy(&self) -> Option<&Candidacy> {
+    pub(crate) fn candidacy(&self) -> Option<&Candidacy> {
         match self {
             Self::PreCandidate(candidacy) | Self::Candidate(candidacy) => Some(candidacy),
             Self::Follower(_) | Self::Leader(_) => None,
@@ -51,7 +51,7 @@ impl RoleState {
     }
 
     /// The campaign under way, mutably.
-    pub fn candidacy_mut(&mut self) -> Option<&mut Candidacy> {
+    pub(crate) fn candidacy_mut(&mut self) -> Option<&mut Candidacy> {
         match self {
             Self::PreCandidate(candidacy) | Self::Candidate(candidacy) => Some(candidacy),
             Self::Follower(_) | Self::Leader(_) => None,
@@ -59,29 +59,29 @@ impl RoleState {
     }
 
     /// Whether this member leads.
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.leader().is_some()
     }
 
     /// The leader to which a follower can forward requests.
-    pub fn reachable_leader(&self) -> Option<NodeId> {
+    pub(crate) fn reachable_leader(&self) -> Option<NodeId> {
         self.follower()?.reachable_leader()
     }
 
     /// The progress of `peer`, on a leader.
-    pub fn progress(&self, peer: NodeId) -> Option<&Progress> {
+    pub(crate) fn progress(&self, peer: NodeId) -> Option<&Progress> {
         self.leader()?.peers.get(&peer)
     }
 
     /// The progress of `peer`, mutably.
-    pub fn progress_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
+    pub(crate) fn progress_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
         self.leader_mut()?.peers.get_mut(&peer)
     }
 }
 
 /// The state of a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Follower {
+pub(crate) struct Follower {
     /// The leader of this term, if it is known and not considered lost.
     pub(super) leader: Option<NodeId>,
     /// Ticks since a message of the leader, or since a vote was granted.
@@ -106,7 +106,7 @@ pub struct Follower {
 
 impl Follower {
     /// Follows `leader`, or none yet.
-    pub fn new(leader: Option<NodeId>, timeout_ticks: u32, persisted: Index) -> Self {
+    pub(crate) fn new(leader: Option<NodeId>, timeout_ticks: u32, persisted: Index) -> Self {
         Self {
             leader,
             elapsed_ticks: 0,
@@ -121,24 +121,24 @@ impl Follower {
     }
 
     /// The leader, unless the connection to it is broken.
-    pub fn reachable_leader(&self) -> Option<NodeId> {
+    pub(crate) fn reachable_leader(&self) -> Option<NodeId> {
         self.leader.filter(|_| !self.link_lost)
     }
 
     /// Whether the leader is connected and sent a message within the last `ticks`. If so, this
     /// follower refuses candidates.
-    pub fn hears_leader(&self, ticks: u32) -> bool {
+    pub(crate) fn hears_leader(&self, ticks: u32) -> bool {
         self.reachable_leader().is_some() && self.elapsed_ticks < ticks
     }
 
     /// If a pre-vote is scheduled ahead of the election timeout, delays it until at least `ticks`
     /// from now. This gives another candidate time to win.
-    pub fn defer_campaign(&mut self, ticks: u32) {
+    pub(crate) fn defer_campaign(&mut self, ticks: u32) {
         self.campaign_in_ticks = self.campaign_in_ticks.map(|due| due.max(ticks + 1));
     }
 
     /// Records a message from the leader: resets the election timer and cancels an early pre-vote.
-    pub fn heard(&mut self) {
+    pub(crate) fn heard(&mut self) {
         self.elapsed_ticks = 0;
         self.campaign_in_ticks = None;
         self.link_lost = false;
@@ -147,7 +147,7 @@ impl Follower {
 
 /// The state of a campaign for pre-votes or votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Candidacy {
+pub(crate) struct Candidacy {
     /// The first answer of each voter. A refusal is removed when its voter is asked again.
     pub(super) votes: BTreeMap<NodeId, bool>,
     /// Ticks since the vote requests were sent.
@@ -159,7 +159,7 @@ pub struct Candidacy {
 
 /// The state of a leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Leader {
+pub(crate) struct Leader {
     /// The progress of every other member, learners included. A removed member stays until it knows
     /// of its removal, stops replying or needs a snapshot.
     pub(super) peers: BTreeMap<NodeId, Progress>,
@@ -172,7 +172,7 @@ pub struct Leader {
 
 impl Leader {
     /// The state of a new leader, which starts probing each of `peers` at index `next`.
-    pub fn new(peers: impl Iterator<Item = NodeId>, next: Index) -> Self {
+    pub(crate) fn new(peers: impl Iterator<Item = NodeId>, next: Index) -> Self {
         Self {
             peers: peers.map(|peer| (peer, Progress::new(next))).collect(),
             heartbeat_elapsed_ticks: 0,
@@ -183,7 +183,7 @@ impl Leader {
     }
 
     /// Counts a tick. True if a heartbeat is due.
-    pub fn tick(&mut self, heartbeat_ticks: u32) -> bool {
+    pub(crate) fn tick(&mut self, heartbeat_ticks: u32) -> bool {
         self.reads.tick();
         self.heartbeat_elapsed_ticks += 1;
         let due = self.heartbeat_elapsed_ticks >= heartbeat_ticks;
@@ -195,7 +195,7 @@ impl Leader {
 
     /// Queues a linearizable read, unless `pending_max` reads are waiting or a leadership transfer
     /// is in progress.
-    pub fn admit_read(&mut self, id: RequestId, pending_max: usize) -> Result<(), Refusal> {
+    pub(crate) fn admit_read(&mut self, id: RequestId, pending_max: usize) -> Result<(), Refusal> {
         if self.transfer.is_some() {
             Err(Refusal::Transferring)
         } else if self.reads.holds(id) {
@@ -209,19 +209,19 @@ impl Leader {
     }
 
     /// The latest ReadIndex heartbeat round that `peer` confirmed.
-    pub fn round_confirmed(&self, peer: NodeId) -> u64 {
+    pub(crate) fn round_confirmed(&self, peer: NodeId) -> u64 {
         self.peers.get(&peer).map_or(0, |progress| progress.round_confirmed)
     }
 
     /// The target of the leadership transfer, once `TimeoutNow` has been sent to it.
-    pub fn successor(&self) -> Option<NodeId> {
+    pub(crate) fn successor(&self) -> Option<NodeId> {
         self.transfer.as_ref().filter(|transfer| transfer.ordered).map(|transfer| transfer.target)
     }
 }
 
 /// A leadership transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Transfer {
+pub(crate) struct Transfer {
     pub(super) target: NodeId,
     pub(super) elapsed_ticks: u32,
     /// Whether `TimeoutNow` was sent to the target.

@@ -115,7 +115,7 @@ impl RaftNode {
 
     /// Accepts `ids` as members, so that this member may follow them or vote for them. The ids come
     /// from a configuration that is not in the local log.
-    pub fn confirm_members(&mut self, ids: Vec<NodeId>) {
+    pub(crate) fn confirm_members(&mut self, ids: Vec<NodeId>) {
         let own_id = self.config.id;
         let unknown = |id: &NodeId| *id != own_id && !self.membership.has_named(*id);
         let unknown_ids: Vec<NodeId> = ids.into_iter().filter(unknown).collect();

@@ -51,15 +51,15 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The index up to which the peer is known to hold the leader's log.
-    pub matched: Index,
+    pub(crate) matched: Index,
     /// The next entry to send to it.
     pub next: Index,
     /// The replication state.
     pub state: PeerState,
     /// Whether the peer replied within the shortest election timeout.
-    pub recent_active: bool,
+    pub(crate) recent_active: bool,
     /// Ticks since the peer's last reply. Saturates somewhat above the longest election timeout.
-    pub ticks_since_contact: u32,
+    pub(crate) ticks_since_contact: u32,
 }
 
 /// The replication state of a follower.
@@ -120,17 +120,17 @@ impl RaftNode {
     }
 
     /// The last entry known to be committed.
-    pub fn committed_id(&self) -> EntryId {
+    pub(crate) fn committed_id(&self) -> EntryId {
         self.log.id_at(self.log.committed())
     }
 
     /// The last entry in the log.
-    pub fn last_id(&self) -> EntryId {
+    pub(crate) fn last_id(&self) -> EntryId {
         self.log.last()
     }
 
     /// The entry at `index`, if it is in memory.
-    pub fn entry_at(&self, index: Index) -> Option<&Entry> {
+    pub(crate) fn entry_at(&self, index: Index) -> Option<&Entry> {
         let is_held = self.log.base().index < index && index <= self.log.last().index;
         is_held.then(|| self.log.iter(index, index).next())?
     }
@@ -157,7 +157,7 @@ impl RaftNode {
 
     /// The log index of the current configuration entry, or 0 if that entry is not in the in-memory
     /// log.
-    pub fn membership_since(&self) -> Index {
+    pub(crate) fn membership_since(&self) -> Index {
         self.membership.since()
     }
 
@@ -174,7 +174,7 @@ impl RaftNode {
 
     /// On a leader, returns the match index of each other member. The index is zero until that
     /// member acknowledges entries on its current connection.
-    pub fn match_indexes(&self) -> impl Iterator<Item = (NodeId, Index)> {
+    pub(crate) fn match_indexes(&self) -> impl Iterator<Item = (NodeId, Index)> {
         let peers = self.role.leader().into_iter().flat_map(|leader| &leader.peers);
         peers.map(|(id, progress)| (*id, progress.matched()))
     }

@@ -11,7 +11,7 @@ use crate::testpoints::mutate;
 /// The maximum value of a term or an index. At a million elections per second, a cluster would
 /// reach it after 100 000 years. The limits in the `standing` module keep a hostile host from
 /// jumping to it.
-pub const NUMBER_MAX: u64 = 1 << 62;
+pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 /// A member's identity: positive, chosen by the operator, never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -99,7 +99,7 @@ impl DirectoryId {
     /// Whether this id is a placeholder rather than the id of a real data directory. The
     /// configuration lists a placeholder for a member that has lost its directory and has no new
     /// one yet. Unlike a real id, a placeholder can be guessed by any host.
-    pub const fn is_vacant(self) -> bool {
+    pub(crate) const fn is_vacant(self) -> bool {
         self.random() <= 1
     }
 }
@@ -183,7 +183,7 @@ pub struct EntryId {
 impl EntryId {
     /// Whether the two entries cannot be in the same log, given that terms never decrease along a
     /// log.
-    pub fn contradicts(self, other: Self) -> bool {
+    pub(crate) fn contradicts(self, other: Self) -> bool {
         (self.index <= other.index && self.term > other.term)
             || (other.index <= self.index && other.term > self.term)
     }

@@ -62,7 +62,7 @@ impl RaftNode {
 
     /// Ticks since a quorum was last heard from. `None` without voters, or on a member that does
     /// not lead.
-    pub fn quorum_contact_ticks(&self) -> Option<u32> {
+    pub(crate) fn quorum_contact_ticks(&self) -> Option<u32> {
         self.quorum_silence(|progress| {
             progress.ticks_since_contact.saturating_add(progress.missed_ticks)
         })
@@ -70,7 +70,7 @@ impl RaftNode {
 
     /// On a follower, the ticks since the leader's last message. On a leader, the ticks since its
     /// last contact with a quorum. `None` if no leader is reachable.
-    pub fn leader_contact_ticks(&self) -> Option<u32> {
+    pub(crate) fn leader_contact_ticks(&self) -> Option<u32> {
         match self.role.follower() {
             Some(follower) => follower.reachable_leader().map(|_| follower.elapsed_ticks),
             None => self.quorum_contact_ticks(),

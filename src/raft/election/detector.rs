@@ -30,7 +30,7 @@ use crate::raft::types::NodeId;
 
 /// The upper limit to which late heartbeats can lengthen the election timeouts, in percent of the
 /// configured timeouts.
-pub const STRETCH_PERCENT_MAX: u32 = 800;
+pub(crate) const STRETCH_PERCENT_MAX: u32 = 800;
 
 /// A silent leader counts as slow rather than failed if it sends a message again within this many
 /// maximum election timeouts (as configured).
@@ -43,7 +43,7 @@ const DECAY_SHIFT: u32 = 12;
 
 /// The recent delays of heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Detector {
+pub(crate) struct Detector {
     /// The longest time by which a recent heartbeat was late. `PER_TICK` units equal one tick.
     longest: u64,
     /// The second longest recent heartbeat delay. It determines how much the election timeouts are
@@ -54,14 +54,14 @@ pub struct Detector {
 
 /// A leader whose silence caused an election, although it was still connected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Suspect {
+pub(crate) struct Suspect {
     leader: NodeId,
     ticks_since_contact: u32,
 }
 
 impl Detector {
     /// Advances time by one tick: decays the recorded delays, and expires an old suspicion.
-    pub fn tick(&mut self, config: &Config) {
+    pub(crate) fn tick(&mut self, config: &Config) {
         self.longest -= self.longest >> DECAY_SHIFT;
         self.second -= self.second >> DECAY_SHIFT;
         if let Some(suspect) = &mut self.suspect {
@@ -74,7 +74,7 @@ impl Detector {
 
     /// Records a gap of `ticks_since_contact` between two messages. A gap of up to two heartbeat
     /// intervals is normal, and ignored.
-    pub fn observe(&mut self, ticks_since_contact: u32, config: &Config) {
+    pub(crate) fn observe(&mut self, ticks_since_contact: u32, config: &Config) {
         let late_ticks = ticks_since_contact.saturating_sub(config.heartbeat_ticks);
         if late_ticks <= config.heartbeat_ticks {
             return;
@@ -89,13 +89,13 @@ impl Detector {
     }
 
     /// Records that an election began because `leader` was silent, although still connected.
-    pub fn suspect(&mut self, leader: NodeId, ticks_since_contact: u32) {
+    pub(crate) fn suspect(&mut self, leader: NodeId, ticks_since_contact: u32) {
         self.suspect = Some(Suspect { leader, ticks_since_contact });
     }
 
     /// Records a message from `from`. If that is the suspected leader, it was only slow, so its
     /// silence counts as a delay.
-    pub fn heard(&mut self, from: NodeId, config: &Config) {
+    pub(crate) fn heard(&mut self, from: NodeId, config: &Config) {
         if let Some(suspect) = self.suspect.take_if(|suspect| suspect.leader == from) {
             self.observe(suspect.ticks_since_contact, config);
         }
@@ -103,12 +103,12 @@ impl Detector {
 
     /// Records that the connection to `peer` broke. If `peer` was a silent leader, it has really
     /// failed and was not just slow, so its silence must not lengthen the election timeouts.
-    pub fn lost(&mut self, peer: NodeId) {
+    pub(crate) fn lost(&mut self, peer: NodeId) {
         self.suspect.take_if(|suspect| suspect.leader == peer);
     }
 
     /// The current length of the election timeouts, in percent of their configured length.
-    pub fn stretch_percent(&self, config: &Config) -> u32 {
+    pub(crate) fn stretch_percent(&self, config: &Config) -> u32 {
         if self.second == 0 {
             return 100;
         }
@@ -118,7 +118,7 @@ impl Detector {
     }
 
     /// Lengthens the configured timeout `ticks` according to how late recent heartbeats were.
-    pub fn stretched(&self, ticks: u32, config: &Config) -> u32 {
+    pub(crate) fn stretched(&self, ticks: u32, config: &Config) -> u32 {
         let ticks = u64::from(ticks) * u64::from(self.stretch_percent(config)) / 100;
         u32::try_from(ticks).expect("a validated timeout cannot overflow when stretched")
     }
@@ -127,7 +127,7 @@ impl Detector {
 #[cfg(feature = "sim")]
 impl Detector {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { longest, second, suspect } = self;
         let suspect = suspect.as_ref();
         // The failure detector affects only the length of timeouts, so encode it only if the model

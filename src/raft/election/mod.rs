@@ -85,7 +85,7 @@ impl RaftNode {
     /// Makes this learner campaign. Use it when the learner's log is newer than every voter's, for
     /// example after all disks were rolled back. The election is as safe as any other, since only
     /// the voters' votes count. The learner transfers leadership once the voters have its log.
-    pub fn campaign_as_learner(&mut self) {
+    pub(crate) fn campaign_as_learner(&mut self) {
         if !self.role.is_leader() && self.is_fit_to_lead() {
             self.start_pre_vote(Cause::Requested);
         }
@@ -221,12 +221,12 @@ impl RaftNode {
 
     /// The current minimum election timeout, including any increase by the failure detector. This
     /// member refuses candidates for this long after a leader's last message.
-    pub fn election_ticks_min(&self) -> u32 {
+    pub(crate) fn election_ticks_min(&self) -> u32 {
         self.detector.stretched(self.config.election_ticks_min, &self.config)
     }
 
     /// The longest election timeout in force. A leader without a quorum steps down after this long.
-    pub fn election_ticks_max(&self) -> u32 {
+    pub(crate) fn election_ticks_max(&self) -> u32 {
         self.detector.stretched(self.config.election_ticks_max, &self.config)
     }
 

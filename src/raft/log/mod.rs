@@ -31,7 +31,7 @@ const DISCARDED_AT_ONCE_MAX: usize = 16_384;
 /// The in-memory log: the entries after `base`, and how far they are persisted, committed and
 /// applied.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Log {
+pub(crate) struct Log {
     base: EntryId,
     entries: VecDeque<Entry>,
     /// The total size of the entries.
@@ -56,7 +56,7 @@ pub struct Log {
 
 /// A batch in flight to the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Batch {
+pub(crate) struct Batch {
     seq: PersistSeq,
     /// The index up to which the disk matches the log in memory once this batch is durable.
     upto: Index,
@@ -64,7 +64,7 @@ pub struct Batch {
 
 impl Log {
     /// A log as restored from the disk: all durable.
-    pub fn new(base: EntryId, entries: Vec<Entry>, commit: Index, applied: Index) -> Self {
+    pub(crate) fn new(base: EntryId, entries: Vec<Entry>, commit: Index, applied: Index) -> Self {
         let mut log = Self {
             base,
             entries: VecDeque::new(),
@@ -92,27 +92,27 @@ impl Log {
     }
 
     /// The last discarded entry (index 0 if there is none).
-    pub fn base(&self) -> EntryId {
+    pub(crate) fn base(&self) -> EntryId {
         self.base
     }
 
     /// The last entry.
-    pub fn last(&self) -> EntryId {
+    pub(crate) fn last(&self) -> EntryId {
         self.entries.back().map_or(self.base, |entry| entry.id)
     }
 
     /// The last durable index.
-    pub fn persisted(&self) -> Index {
+    pub(crate) fn persisted(&self) -> Index {
         self.persisted
     }
 
     /// The commit index.
-    pub fn committed(&self) -> Index {
+    pub(crate) fn committed(&self) -> Index {
         self.committed
     }
 
     /// The last applied index.
-    pub fn applied(&self) -> Index {
+    pub(crate) fn applied(&self) -> Index {
         self.applied
     }
 
@@ -122,17 +122,17 @@ impl Log {
     }
 
     /// Bytes of entries that are not yet applied.
-    pub fn unapplied_bytes(&self) -> usize {
+    pub(crate) fn unapplied_bytes(&self) -> usize {
         self.unapplied_bytes
     }
 
     /// The number of issued batches that are not durable yet.
-    pub fn batches_in_flight(&self) -> usize {
+    pub(crate) fn batches_in_flight(&self) -> usize {
         self.batches.len()
     }
 
     /// The term of the entry at `index`, if that is `base` or in memory.
-    pub fn term_at(&self, index: Index) -> Option<Term> {
+    pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
         }
@@ -140,19 +140,19 @@ impl Log {
     }
 
     /// Whether the in-memory log contains the entry with this id.
-    pub fn holds(&self, id: EntryId) -> bool {
+    pub(crate) fn holds(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }
 
     /// The id of the entry at `index`, which is `base` or in memory.
-    pub fn id_at(&self, index: Index) -> EntryId {
+    pub(crate) fn id_at(&self, index: Index) -> EntryId {
         let term = self.term_at(index).expect("the index is within the log in memory");
         EntryId { term, index }
     }
 
     /// Counts the leading `entries` that the log already holds. The first entry after them either
     /// conflicts with the log or extends it.
-    pub fn count_held(&self, entries: &[Entry]) -> usize {
+    pub(crate) fn count_held(&self, entries: &[Entry]) -> usize {
         entries.iter().take_while(|entry| self.holds(entry.id)).count()
     }
 
@@ -160,7 +160,7 @@ impl Log {
     /// That is the last entry whose index and term are both at most those of `limit`. Returns index
     /// 0 if no such entry is in memory. Leader and follower both use this after a rejected append,
     /// to skip a whole term per probe (§5.3).
-    pub fn highest_possible(&self, limit: EntryId) -> EntryId {
+    pub(crate) fn highest_possible(&self, limit: EntryId) -> EntryId {
         let fits = |id: EntryId| id.index <= limit.index && id.term <= limit.term;
         let count = self.entries.partition_point(|entry| fits(entry.id));
         match count.checked_sub(1) {
@@ -172,7 +172,7 @@ impl Log {
 
     /// Returns the entries from `from` to `upto` that fit into `bytes_max`. The first entry is
     /// returned even if it is larger.
-    pub fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
+    pub(crate) fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
         let Some(start) = self.position(from) else {
             return Vec::new();
         };
@@ -186,13 +186,13 @@ impl Log {
     }
 
     /// Entries `from` to `upto`, as far as they are in memory.
-    pub fn iter(&self, from: Index, upto: Index) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn iter(&self, from: Index, upto: Index) -> impl Iterator<Item = &Entry> {
         let start = self.position(from).unwrap_or(self.entries.len());
         self.entries.range(start..).take_while(move |entry| entry.id.index <= upto)
     }
 
     /// Adds the next entry.
-    pub fn append(&mut self, entry: Entry) {
+    pub(crate) fn append(&mut self, entry: Entry) {
         let last = self.last();
         assert!(entry.id.index == last.index.next(), "indexes are consecutive");
         assert!(entry.id.term >= last.term, "terms never fall along a log");
@@ -202,7 +202,7 @@ impl Log {
     }
 
     /// Drops everything from `from` on: it conflicts with a leader's log (§5.3).
-    pub fn truncate(&mut self, from: Index) {
+    pub(crate) fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "a committed entry never changes");
         let at = self.position(from).expect("the conflicting entry is in memory");
         let bytes: usize = self.entries.range(at..).map(Entry::size_bytes).sum();
@@ -223,7 +223,7 @@ impl Log {
     }
 
     /// Replaces the whole log with a snapshot that ends at `last` (§7).
-    pub fn restore(&mut self, last: EntryId) {
+    pub(crate) fn restore(&mut self, last: EntryId) {
         assert!(last.index > self.committed, "a snapshot is newer than the commit index");
         // Until the snapshot is on disk, only the entries committed earlier count as durable.
         // Example: if member 3 acknowledged a snapshot up to index 90 at once and then crashed,
@@ -245,14 +245,14 @@ impl Log {
     }
 
     /// Whether any entries, or a snapshot, still have to be issued to the disk.
-    pub fn needs_batch(&self) -> bool {
+    pub(crate) fn needs_batch(&self) -> bool {
         self.snapshot_unissued || self.issued < self.last().index
     }
 
     /// Begins the disk write numbered `seq`. Returns whether a snapshot replaces the log on disk,
     /// and the entries to write. They total at most `bytes_max`, unless a single entry is larger.
     /// Any remaining entries go into the next write.
-    pub fn begin_batch(&mut self, seq: PersistSeq, bytes_max: usize) -> (bool, Vec<Entry>) {
+    pub(crate) fn begin_batch(&mut self, seq: PersistSeq, bytes_max: usize) -> (bool, Vec<Entry>) {
         let entries = self.slice(self.issued.next(), self.last().index, bytes_max);
         let upto = entries.last().map_or(self.issued, |entry| entry.id.index);
         let restart = std::mem::take(&mut self.snapshot_unissued);
@@ -262,7 +262,7 @@ impl Log {
     }
 
     /// Records that every batch up to `seq` is durable, and advances `persisted`.
-    pub fn batches_done(&mut self, seq: PersistSeq) {
+    pub(crate) fn batches_done(&mut self, seq: PersistSeq) {
         while self.batches.front().is_some_and(|batch| batch.seq <= seq) {
             let batch = self.batches.pop_front().expect("the queue is not empty");
             self.persisted = self.persisted.max(batch.upto);
@@ -270,14 +270,14 @@ impl Log {
     }
 
     /// Raises the commit index. Never lowers it.
-    pub fn commit_to(&mut self, index: Index) {
+    pub(crate) fn commit_to(&mut self, index: Index) {
         assert!(index <= self.last().index, "only what is in the log can be committed");
         self.committed = self.committed.max(index);
     }
 
     /// Takes the next committed and durable entries for the state machine. Returns none while it
     /// still has `bytes_max` bytes to apply.
-    pub fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
+    pub(crate) fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
         // The state machine must load a received snapshot before it gets any later entry.
         if self.applied < self.base.index || self.applying_bytes >= bytes_max {
             return Vec::new();
@@ -296,7 +296,7 @@ impl Log {
     }
 
     /// Records that the state machine has applied everything up to `index`.
-    pub fn applied_to(&mut self, index: Index) {
+    pub(crate) fn applied_to(&mut self, index: Index) {
         assert!(index <= self.applying, "an entry was applied before it was handed out");
         if index <= self.applied {
             return;
@@ -308,7 +308,7 @@ impl Log {
     }
 
     /// Discards the entries up to `upto`, which must be applied.
-    pub fn compact(&mut self, upto: Index) {
+    pub(crate) fn compact(&mut self, upto: Index) {
         assert!(upto <= self.applied, "only applied entries are discarded");
         let Some(at) = self.position(upto) else {
             return;
@@ -319,7 +319,7 @@ impl Log {
 
     /// The index up to which to compact so that at most `bytes_max` bytes remain. Covers only
     /// applied entries, and at most [`DISCARDED_AT_ONCE_MAX`]. `None` if there is nothing to do.
-    pub fn compactable_to(&self, bytes_max: usize) -> Option<Index> {
+    pub(crate) fn compactable_to(&self, bytes_max: usize) -> Option<Index> {
         let mut left = self.bytes;
         let is_discarded = |entry: &&Entry| {
             let is_discarded = left > bytes_max && entry.id.index <= self.applied;
@@ -335,7 +335,7 @@ impl Log {
     }
 
     /// Asserts the invariants that hold after every input.
-    pub fn assert_invariants(&self) {
+    pub(crate) fn assert_invariants(&self) {
         let last = self.last().index;
         assert!(self.base.index <= self.committed, "only committed entries are compacted");
         assert!(self.applied <= self.applying, "an entry was applied before it was handed out");
@@ -367,7 +367,7 @@ impl Log {
 #[cfg(feature = "sim")]
 impl Log {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>, done: PersistSeq) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>, done: PersistSeq) {
         let Self {
             base,
             entries,

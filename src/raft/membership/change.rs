@@ -13,23 +13,23 @@ use crate::testpoints::mutate;
 
 /// Maximum number of members, learners included. The leader needs a replication stream for each
 /// member.
-pub const MEMBERS_MAX: usize = 64;
+pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Maximum number of replicas. The leader sends every entry to each of them.
-pub const REPLICAS_MAX: usize = 16;
+pub(crate) const REPLICAS_MAX: usize = 16;
 
 /// Maximum number of changes in one request.
-pub const CHANGES_MAX: usize = 16;
+pub(crate) const CHANGES_MAX: usize = 16;
 
 /// Maximum number of removed ids that a configuration lists, since every change copies the list.
 /// Beyond the limit, the lowest ids are dropped, and `removed_upto` covers them.
-pub const REMOVED_MAX: usize = 256;
+pub(crate) const REMOVED_MAX: usize = 256;
 
 /// Longest address in bytes: a DNS name, a colon and a port.
-pub const ADDRESS_BYTES_MAX: usize = 260;
+pub(crate) const ADDRESS_BYTES_MAX: usize = 260;
 
 /// Longest name, or address for clients, that a member may publish, in bytes.
-pub const ATTRIBUTE_BYTES_MAX: usize = 512;
+pub(crate) const ATTRIBUTE_BYTES_MAX: usize = 512;
 
 /// One change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -255,7 +255,7 @@ impl Configuration {
     /// configurations in the log still list them as voters. Each of them takes part only after the
     /// log names its new directory (see `rejoin`).
     #[must_use]
-    pub fn alone(&self, id: NodeId) -> Self {
+    pub(crate) fn alone(&self, id: NodeId) -> Self {
         let promoted = self.promoting.keys().chain(&self.voters);
         let mut alone = Self {
             voters: [id].into(),

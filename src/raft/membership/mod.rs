@@ -18,7 +18,7 @@ use super::types::{Configuration, Entry, Index, NodeId, Payload};
 
 /// The configuration at the start of the in-memory log, and each later configuration in that log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Membership {
+pub(crate) struct Membership {
     base: Configuration,
     /// The configuration entries in the log, in ascending order of index.
     changes: VecDeque<(Index, Configuration)>,
@@ -28,45 +28,45 @@ pub struct Membership {
 
 impl Membership {
     /// Starts with `base`, the configuration at the beginning of the log.
-    pub fn new(base: Configuration) -> Self {
+    pub(crate) fn new(base: Configuration) -> Self {
         Self { base, changes: VecDeque::new(), unreported: false }
     }
 
     /// The configuration in force: the latest in the log.
-    pub fn current(&self) -> &Configuration {
+    pub(crate) fn current(&self) -> &Configuration {
         self.changes.back().map_or(&self.base, |(_, config)| config)
     }
 
     /// The log index of the current configuration entry, or 0 if that entry is not in the in-memory
     /// log.
-    pub fn since(&self) -> Index {
+    pub(crate) fn since(&self) -> Index {
         self.changes.back().map_or(Index(0), |(index, _)| *index)
     }
 
     /// The configuration in force, if it changed since the last call.
-    pub fn take_changed(&mut self) -> Option<Configuration> {
+    pub(crate) fn take_changed(&mut self) -> Option<Configuration> {
         std::mem::take(&mut self.unreported).then(|| self.current().clone())
     }
 
     /// The configuration as of `index`.
-    pub fn at(&self, index: Index) -> &Configuration {
+    pub(crate) fn at(&self, index: Index) -> &Configuration {
         let change = self.changes.iter().rev().find(|(at, _)| *at <= index);
         change.map_or(&self.base, |(_, config)| config)
     }
 
     /// Whether `id` is a voter or a learner.
-    pub fn contains(&self, id: NodeId) -> bool {
+    pub(crate) fn contains(&self, id: NodeId) -> bool {
         self.current().is_member(id)
     }
 
     /// Whether `id` is a member in the current configuration, or in an earlier one that is still in
     /// memory.
-    pub fn has_named(&self, id: NodeId) -> bool {
+    pub(crate) fn has_named(&self, id: NodeId) -> bool {
         self.base.is_member(id) || self.changes.iter().any(|(_, config)| config.is_member(id))
     }
 
     /// Puts the configuration in a newly appended `entry` in force. Returns false if it has none.
-    pub fn append(&mut self, entry: &Entry) -> bool {
+    pub(crate) fn append(&mut self, entry: &Entry) -> bool {
         match &entry.payload {
             Payload::Noop | Payload::Command(_) => false,
             Payload::Config(config) => {
@@ -82,7 +82,7 @@ impl Membership {
     }
 
     /// Drops the configurations at index `from` and later, when the log is truncated there.
-    pub fn truncate(&mut self, from: Index) {
+    pub(crate) fn truncate(&mut self, from: Index) {
         while self.changes.back().is_some_and(|(index, _)| *index >= from) {
             self.changes.pop_back();
             self.unreported = true;
@@ -91,7 +91,7 @@ impl Membership {
 
     /// Drops the configuration entries up to `upto` when the log is compacted. The newest of them
     /// becomes `base`, the configuration at the start of the log.
-    pub fn compact(&mut self, upto: Index) {
+    pub(crate) fn compact(&mut self, upto: Index) {
         while self.changes.front().is_some_and(|(index, _)| *index <= upto) {
             let (_, config) = self.changes.pop_front().expect("the queue is not empty");
             self.base = config;
@@ -99,7 +99,7 @@ impl Membership {
     }
 
     /// Replaces all configurations with `config`, when a snapshot replaces the log.
-    pub fn restore(&mut self, config: Configuration) {
+    pub(crate) fn restore(&mut self, config: Configuration) {
         let unreported = self.unreported || config != *self.current();
         *self = Self { unreported, ..Self::new(config) };
     }
@@ -108,7 +108,7 @@ impl Membership {
 #[cfg(feature = "sim")]
 impl Membership {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { base, changes, unreported: _ } = self;
         out.configuration(base);
         out.list_of(changes.iter(), |out, (index, config)| {

@@ -46,7 +46,7 @@ impl Configuration {
 
     /// The name and client address that member `id` has published, without the name suffix that
     /// marks a replica. `None` if the member has never run.
-    pub fn published(&self, id: NodeId) -> Option<Attributes> {
+    pub(crate) fn published(&self, id: NodeId) -> Option<Attributes> {
         self.attributes
             .get(&id)
             .filter(|published| published.name != MARK)

@@ -24,7 +24,7 @@ const ROUNDS_PER_BROADCAST: u64 = 16;
 /// The reads that wait on a leader for a read index, grouped by the heartbeat round that will
 /// confirm them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct ReadRounds {
+pub(crate) struct ReadRounds {
     /// Number of the latest round.
     round: u64,
     /// The ReadIndex heartbeat rounds in progress, oldest first.
@@ -37,7 +37,7 @@ pub struct ReadRounds {
 
 /// A round in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Round {
+pub(crate) struct Round {
     number: u64,
     /// The age of this heartbeat round in ticks, capped at [`SPACING_TICKS`]. It stops growing once
     /// a later round starts.
@@ -49,22 +49,22 @@ pub struct Round {
 
 impl ReadRounds {
     /// Number of the latest round.
-    pub fn round(&self) -> u64 {
+    pub(crate) fn round(&self) -> u64 {
         self.round
     }
 
     /// How many reads wait.
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.queue.len() + self.current.iter().map(|round| round.reads.len()).sum::<usize>()
     }
 
     /// Whether any reads are queued for the next heartbeat round.
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
     /// Counts a tick.
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         if let Some(latest) = self.current.back_mut() {
             latest.ticks = (latest.ticks + 1).min(SPACING_TICKS);
         }
@@ -100,7 +100,7 @@ impl ReadRounds {
     }
 
     /// Whether the read `id` is already pending.
-    pub fn holds(&self, id: RequestId) -> bool {
+    pub(crate) fn holds(&self, id: RequestId) -> bool {
         let in_round = self.current.iter().flat_map(|round| &round.reads);
         self.queue.iter().chain(in_round).any(|known| *known == id)
     }
@@ -109,7 +109,7 @@ impl ReadRounds {
     ///
     /// Example: leader 1 starts a round at commit index 6, then commits entry 7 and answers the
     /// writer. A read that arrives now would miss that write if it joined the round.
-    pub fn add(&mut self, id: RequestId) {
+    pub(crate) fn add(&mut self, id: RequestId) {
         self.queue.push(id);
         mutate!(ReadJoinsRound => if let Some(round) = self.current.back_mut() {
             round.reads.append(&mut self.queue);
@@ -118,7 +118,7 @@ impl ReadRounds {
 
     /// Starts a heartbeat round for the queued reads and returns its number, provided that the
     /// previous round has ended or is slow.
-    pub fn start(&mut self, committed: Index) -> Option<u64> {
+    pub(crate) fn start(&mut self, committed: Index) -> Option<u64> {
         let may_start = self.current.is_empty() || self.is_slow();
         if !may_start || self.current.len() >= ROUNDS_MAX || self.queue.is_empty() {
             return None;
@@ -137,7 +137,7 @@ impl ReadRounds {
 
     /// Completes `round`, which a quorum has confirmed, and all earlier rounds. Returns their
     /// reads, each with its read index.
-    pub fn confirmed(&mut self, round: u64) -> Vec<(RequestId, Index)> {
+    pub(crate) fn confirmed(&mut self, round: u64) -> Vec<(RequestId, Index)> {
         let count = self.current.iter().take_while(|pending| pending.number <= round).count();
         let reads_of =
             |Round { index, reads, .. }: Round| reads.into_iter().map(move |id| (id, index));
@@ -145,7 +145,7 @@ impl ReadRounds {
     }
 
     /// Gives up on all waiting reads, and returns their ids in order of arrival.
-    pub fn abandon(self) -> Vec<RequestId> {
+    pub(crate) fn abandon(self) -> Vec<RequestId> {
         let mut reads: Vec<RequestId> =
             self.current.into_iter().flat_map(|round| round.reads).collect();
         reads.extend(self.queue);
@@ -155,35 +155,35 @@ impl ReadRounds {
 
 /// The reads that a follower has forwarded to the leader, each with its age in ticks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct ForwardedReads {
+pub(crate) struct ForwardedReads {
     waiting_ticks: BTreeMap<RequestId, u32>,
 }
 
 impl ForwardedReads {
     /// The number of forwarded reads.
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.waiting_ticks.len()
     }
 
     /// Whether the read `id` may be forwarded to the leader: either it is already pending, or fewer
     /// than `pending_max` reads are.
-    pub fn has_room(&self, id: RequestId, pending_max: usize) -> bool {
+    pub(crate) fn has_room(&self, id: RequestId, pending_max: usize) -> bool {
         self.waiting_ticks.contains_key(&id) || self.pending() < pending_max
     }
 
     /// Records a read that is forwarded to the leader. Forwarding the same read again restarts its
     /// timeout.
-    pub fn add(&mut self, id: RequestId) {
+    pub(crate) fn add(&mut self, id: RequestId) {
         self.waiting_ticks.insert(id, 0);
     }
 
     /// Removes an answered read. False if no caller waits for it.
-    pub fn remove(&mut self, id: RequestId) -> bool {
+    pub(crate) fn remove(&mut self, id: RequestId) -> bool {
         self.waiting_ticks.remove(&id).is_some()
     }
 
     /// Counts a tick. Removes and returns the reads that have waited for `ticks_max`.
-    pub fn tick(&mut self, ticks_max: u32) -> Vec<RequestId> {
+    pub(crate) fn tick(&mut self, ticks_max: u32) -> Vec<RequestId> {
         for ticks in self.waiting_ticks.values_mut() {
             *ticks += 1;
         }
@@ -199,7 +199,7 @@ impl ForwardedReads {
     }
 
     /// Gives up on all forwarded reads after the leader is lost, and returns their ids.
-    pub fn abandon(self) -> Vec<RequestId> {
+    pub(crate) fn abandon(self) -> Vec<RequestId> {
         self.waiting_ticks.into_keys().collect()
     }
 }
@@ -207,7 +207,7 @@ impl ForwardedReads {
 #[cfg(feature = "sim")]
 impl ReadRounds {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { round, current, queue, fastest } = self;
         out.bag_of(fastest.iter(), |out, id| out.maybe_member(Some(*id)));
         out.number(*round);
@@ -224,7 +224,7 @@ impl ReadRounds {
 #[cfg(feature = "sim")]
 impl ForwardedReads {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { waiting_ticks } = self;
         out.list_of(waiting_ticks.iter(), |out, (id, ticks)| {
             out.request(*id);

@@ -24,7 +24,7 @@ use crate::raft::types::Index;
 
 /// A follower or learner, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Progress {
+pub(crate) struct Progress {
     matched: Index,
     next: Index,
     state: ProgressState,
@@ -51,7 +51,7 @@ pub struct Progress {
 /// entries that the leader had at its start. The learner keeps up if a round takes less than an
 /// election timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct CatchUpRound {
+pub(crate) struct CatchUpRound {
     goal: Index,
     ticks: u32,
     /// Whether the learner's previous catch-up round ended within an election timeout.
@@ -60,13 +60,13 @@ pub struct CatchUpRound {
 
 impl CatchUpRound {
     /// Adds one tick to the duration of the catch-up round, capped at `ticks_max`.
-    pub fn tick(&mut self, ticks_max: u32) {
+    pub(crate) fn tick(&mut self, ticks_max: u32) {
         self.ticks = self.ticks.saturating_add(1).min(ticks_max);
     }
 
     /// Begins the next catch-up round if the learner has reached the goal of the current round. The
     /// new goal is `last`, the leader's last index.
-    pub fn advance(&mut self, matched: Index, last: Index, ticks_max: u32) {
+    pub(crate) fn advance(&mut self, matched: Index, last: Index, ticks_max: u32) {
         if matched >= self.goal {
             self.kept_up = self.ticks < ticks_max;
             self.goal = last;
@@ -76,7 +76,7 @@ impl CatchUpRound {
 
     /// Whether the learner keeps up with the log: its previous catch-up round ended in time, and
     /// the current round has lasted less than `ticks_max`.
-    pub fn keeps_up(&self, ticks_max: u32) -> bool {
+    pub(crate) fn keeps_up(&self, ticks_max: u32) -> bool {
         self.kept_up && self.ticks < ticks_max
     }
 }
@@ -86,7 +86,7 @@ const SNAPSHOT_BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
 /// The replication state of a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum ProgressState {
+pub(crate) enum ProgressState {
     /// The last matching entry is unknown, so the leader sends one append at a time.
     Probe {
         /// The last index of the probe in flight, if any. Nothing more is sent until the follower
@@ -104,7 +104,7 @@ pub enum ProgressState {
 
 /// Appends in flight, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Inflights {
+pub(crate) struct Inflights {
     /// The last index and the size in bytes of each append.
     messages: VecDeque<(Index, usize)>,
     bytes: usize,
@@ -112,18 +112,18 @@ pub struct Inflights {
 
 impl Inflights {
     /// Whether the window is full.
-    pub fn is_full(&self, messages_max: usize, bytes_max: usize) -> bool {
+    pub(crate) fn is_full(&self, messages_max: usize, bytes_max: usize) -> bool {
         self.messages.len() >= messages_max || self.bytes >= bytes_max
     }
 
     /// Adds an append that ends with `last`.
-    pub fn push(&mut self, last: Index, bytes: usize) {
+    pub(crate) fn push(&mut self, last: Index, bytes: usize) {
         self.bytes += bytes;
         self.messages.push_back((last, bytes));
     }
 
     /// Removes the appends up to `index` from the window, once they are acknowledged.
-    pub fn free_to(&mut self, index: Index) {
+    pub(crate) fn free_to(&mut self, index: Index) {
         while self.messages.front().is_some_and(|(last, _)| *last <= index) {
             let (_, bytes) = self.messages.pop_front().expect("the queue is not empty");
             self.bytes -= bytes;
@@ -133,7 +133,7 @@ impl Inflights {
 
 impl Progress {
     /// The progress of a follower whose log is unknown. Probing starts at `next`.
-    pub fn new(next: Index) -> Self {
+    pub(crate) fn new(next: Index) -> Self {
         Self {
             matched: Index(0),
             next,
@@ -150,17 +150,17 @@ impl Progress {
     }
 
     /// The index up to which the follower durably holds the leader's log.
-    pub fn matched(&self) -> Index {
+    pub(crate) fn matched(&self) -> Index {
         self.matched
     }
 
     /// The index of the next entry to send.
-    pub fn next(&self) -> Index {
+    pub(crate) fn next(&self) -> Index {
         self.next
     }
 
     /// The replication state.
-    pub fn state(&self) -> &ProgressState {
+    pub(crate) fn state(&self) -> &ProgressState {
         &self.state
     }
 
@@ -170,7 +170,7 @@ impl Progress {
     }
 
     /// Records the follower's acknowledgement up to `index`, which must be within the leader's log.
-    pub fn confirm(&mut self, index: Index, log_base: Index) {
+    pub(crate) fn confirm(&mut self, index: Index, log_base: Index) {
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());
         match &mut self.state {
@@ -193,7 +193,7 @@ impl Progress {
 
     /// Records that the follower lacks the entry at `prev`, and matches at best up to `possible`.
     /// Returns false if the rejection is stale.
-    pub fn reject(&mut self, prev: Index, possible: Index) -> bool {
+    pub(crate) fn reject(&mut self, prev: Index, possible: Index) -> bool {
         match &mut self.state {
             ProgressState::Replicate(_) => {
                 // Ignore the rejection as stale if the follower has already acknowledged that
@@ -226,7 +226,7 @@ impl Progress {
     /// `matched` is valid for one connection only: the peer may come back with an empty disk, and
     /// its rejection must not count as stale then. Resetting `matched` can delay a commit by one
     /// round trip, but never undoes a commit.
-    pub fn link_lost(&mut self) {
+    pub(crate) fn link_lost(&mut self) {
         self.catch_up.kept_up = false;
         match &self.state {
             // Keep the probe position if `matched` is already reset, as when the same broken
@@ -242,7 +242,7 @@ impl Progress {
     }
 
     /// Starts probing at `next`.
-    pub fn probe_from(&mut self, next: Index) {
+    pub(crate) fn probe_from(&mut self, next: Index) {
         assert!(next > self.matched, "a probe starts after the match index");
         self.next = next;
         self.state = ProgressState::Probe { unanswered: None };
@@ -250,14 +250,14 @@ impl Progress {
 
     /// Stops probing until the follower replies to a heartbeat, as if an empty probe were in
     /// flight.
-    pub fn pause(&mut self) {
+    pub(crate) fn pause(&mut self) {
         if let ProgressState::Probe { unanswered } = &mut self.state {
             *unanswered = Some(self.next.prev());
         }
     }
 
     /// Allows the next probe, even if the last one is unanswered.
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         if let ProgressState::Probe { unanswered } = &mut self.state {
             *unanswered = None;
         }
@@ -266,7 +266,7 @@ impl Progress {
     /// Records a failed snapshot transfer. The first failure may be a network glitch, and is
     /// retried without backoff. After that, the backoff starts at `first_rest_ticks` and doubles
     /// each time.
-    pub fn snapshot_failed(&mut self, first_rest_ticks: u32) {
+    pub(crate) fn snapshot_failed(&mut self, first_rest_ticks: u32) {
         self.snapshot_failures = self.snapshot_failures.saturating_add(1);
         if let Some(doublings) = self.snapshot_failures.checked_sub(2) {
             let doublings = doublings.min(SNAPSHOT_BACKOFF_DOUBLINGS_MAX);
@@ -275,18 +275,18 @@ impl Progress {
     }
 
     /// Resets the snapshot backoff, because a snapshot arrived or none is needed any more.
-    pub fn snapshot_arrived(&mut self) {
+    pub(crate) fn snapshot_arrived(&mut self) {
         self.snapshot_failures = 0;
         self.snapshot_rest_ticks = 0;
     }
 
     /// Stops sending entries until the follower has received a snapshot.
-    pub fn await_snapshot(&mut self) {
+    pub(crate) fn await_snapshot(&mut self) {
         self.state = ProgressState::Snapshot { waited_ticks: 0 };
     }
 
     /// Records that an append of `bytes` bytes was sent, ending at index `last`.
-    pub fn sent(&mut self, last: Index, bytes: usize) {
+    pub(crate) fn sent(&mut self, last: Index, bytes: usize) {
         match &mut self.state {
             ProgressState::Probe { unanswered } => *unanswered = Some(last),
             ProgressState::Replicate(window) => {
@@ -300,7 +300,7 @@ impl Progress {
     }
 
     /// Asserts the invariants that hold after every input.
-    pub fn assert_invariants(&self, log_last: Index) {
+    pub(crate) fn assert_invariants(&self, log_last: Index) {
         assert!(self.matched < self.next, "the next index is above the match index");
         assert!(self.matched <= log_last, "no follower confirms more than the leader has");
         assert!(self.next <= log_last.next(), "nothing was sent that the leader lacks");
@@ -310,7 +310,7 @@ impl Progress {
 #[cfg(feature = "sim")]
 impl Progress {
     /// Encodes this state for the model checker, which uses it to recognise visited states.
-    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+    pub(crate) fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self {
             matched,
             next,

@@ -35,7 +35,7 @@ impl RaftNode {
 
     /// Appends commands that originate in the leader, such as lease expiries. They are never
     /// forwarded. Refused commands come back in `Ready.refused`.
-    pub fn propose_as_leader(&mut self, proposals: Vec<Proposal>) {
+    pub(crate) fn propose_as_leader(&mut self, proposals: Vec<Proposal>) {
         let bytes_max = self.config.uncommitted_bytes_max;
         let with_reserve = bytes_max.saturating_add(bytes_max / RESERVED_PART);
         if let Some((ids, why)) = self.append_proposals(proposals, with_reserve) {

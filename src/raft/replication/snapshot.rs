@@ -118,7 +118,7 @@ impl RaftNode {
     /// Entries that a reachable follower lacks are kept, up to the larger limit. Otherwise the
     /// follower would need a snapshot, and under steady writes another one as soon as the first
     /// arrived.
-    pub fn shrink_log(&mut self, limits: LogCacheLimits) {
+    pub(crate) fn shrink_log(&mut self, limits: LogCacheLimits) {
         self.shrink_log_for(limits, &[]);
     }
 
@@ -145,7 +145,7 @@ impl RaftNode {
 
     /// Whether this member leads, and a follower other than a replica is unreachable. That follower
     /// will need entries when it returns.
-    pub fn has_absent_follower(&self) -> bool {
+    pub(crate) fn has_absent_follower(&self) -> bool {
         let silent_max = self.config.election_ticks_max;
         self.awaited_followers().any(|(_, progress)| progress.ticks_since_contact >= silent_max)
     }

@@ -12,7 +12,7 @@ use super::member::Member;
 
 /// Accumulates what the members of a script have done, and checks it against Raft's invariants.
 #[derive(Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     leaders: Leaders,
     committed: Committed,
     written: Written,
@@ -25,7 +25,7 @@ pub struct Checker {
 
 impl Checker {
     /// Checks the invariants after an event at `members[at]`.
-    pub fn observe(&mut self, members: &[Member], at: usize) {
+    pub(crate) fn observe(&mut self, members: &[Member], at: usize) {
         let Some(node) = &members[at].node else { return };
         let (id, term) = (node.id(), node.term());
         let watermarks = self.watermarks.entry(id).or_default();
@@ -42,7 +42,7 @@ impl Checker {
     }
 
     /// Resets the highest term and indexes recorded for a crashed member to the values on its disk.
-    pub fn crashed(&mut self, id: NodeId, durable: &Durable) {
+    pub(crate) fn crashed(&mut self, id: NodeId, durable: &Durable) {
         let applied = durable.base.last.index;
         let hard_state = HardState { commit: applied, ..durable.hard_state };
         self.watermarks.insert(id, Watermarks { hard_state, applied });
@@ -86,28 +86,28 @@ impl Checker {
 
     /// Checks that the term, vote or entries reported in `message` are already on the sender's disk
     /// (`durable`).
-    pub fn check_message(durable: &Durable, message: &Message) {
+    pub(crate) fn check_message(durable: &Durable, message: &Message) {
         let (hard_state, last) = (&durable.hard_state, durable.last());
         assert_holds(invariants::revealed_is_durable(hard_state, last, message));
     }
 
     /// Records the start of a read.
-    pub fn read_requested(&mut self, id: RequestId) {
+    pub(crate) fn read_requested(&mut self, id: RequestId) {
         self.requests.read(id, &self.committed);
     }
 
     /// Checks that the read index in `state` is not stale.
-    pub fn read_answered(&mut self, state: ReadState) {
+    pub(crate) fn read_answered(&mut self, state: ReadState) {
         assert_holds(self.requests.read_answered(state));
     }
 
     /// Records a refused request, and checks that it has not been committed.
-    pub fn refused(&mut self, id: RequestId) {
+    pub(crate) fn refused(&mut self, id: RequestId) {
         assert_holds(self.requests.refused(id, &self.committed));
     }
 
     /// Stops tracking the pending reads of member `id`.
-    pub fn forget_reads(&mut self, id: NodeId) {
+    pub(crate) fn forget_reads(&mut self, id: NodeId) {
         self.requests.crashed(id);
     }
 }

@@ -222,7 +222,7 @@ pub fn configuration_in(entry: &Entry) -> Option<&Configuration> {
 }
 
 /// The request that put the command of `entry` into the log.
-pub fn request_in(entry: &Entry) -> Option<RequestId> {
+pub(crate) fn request_in(entry: &Entry) -> Option<RequestId> {
     match &entry.payload {
         Payload::Command(proposal) => Some(proposal.id),
         Payload::Noop | Payload::Config(_) => None,

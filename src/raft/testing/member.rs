@@ -13,23 +13,23 @@ use super::durable::Durable;
 
 /// One member.
 #[derive(Clone, Debug)]
-pub struct Member {
-    pub config: Config,
+pub(crate) struct Member {
+    pub(crate) config: Config,
     /// The running node, or `None` while the member is down.
-    pub node: Option<RaftNode>,
-    pub durable: Durable,
+    pub(crate) node: Option<RaftNode>,
+    pub(crate) durable: Durable,
     /// The term in which the member rejoined, if it lost a disk.
-    pub rejoined_in: Option<Term>,
+    pub(crate) rejoined_in: Option<Term>,
     /// Batches in flight to the disk.
-    pub writes: VecDeque<Persist>,
+    pub(crate) writes: VecDeque<Persist>,
     /// The committed entries that the state machine has yet to apply.
-    pub applying: VecDeque<Entry>,
+    pub(crate) applying: VecDeque<Entry>,
     /// The last index of a snapshot that is about to replace the state machine.
-    pub restoring: Option<Index>,
+    pub(crate) restoring: Option<Index>,
 }
 
 impl Member {
-    pub fn new(config: Config, durable: Durable) -> Self {
+    pub(crate) fn new(config: Config, durable: Durable) -> Self {
         let mut member = Self {
             config,
             node: None,
@@ -44,20 +44,20 @@ impl Member {
     }
 
     /// Starts from what the disk holds.
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         let restored = Restored { rejoined_in: self.rejoined_in, ..self.durable.restored() };
         self.node = Some(RaftNode::new(self.config.clone(), restored));
     }
 
     /// Crashes the member and replaces its disk with an empty one, whose id is `directory`.
-    pub fn lose_disk(&mut self, directory: DirectoryId) {
+    pub(crate) fn lose_disk(&mut self, directory: DirectoryId) {
         self.crash(0);
         self.durable = Durable::new(Configuration::default());
         self.config.directory_id = directory;
     }
 
     /// Crashes the member. Only the first `done` pending writes reach the disk, each atomically.
-    pub fn crash(&mut self, done: usize) {
+    pub(crate) fn crash(&mut self, done: usize) {
         self.node = None;
         self.applying.clear();
         self.restoring = None;
@@ -69,7 +69,7 @@ impl Member {
     }
 
     /// The next entries to apply. Empty while the state machine has halted.
-    pub fn take_applying(&mut self) -> Vec<Entry> {
+    pub(crate) fn take_applying(&mut self) -> Vec<Entry> {
         match &self.node {
             Some(node) if node.halted_before().is_some() => Vec::new(),
             Some(_) | None => std::mem::take(&mut self.applying).into(),
@@ -77,14 +77,14 @@ impl Member {
     }
 
     /// Makes the oldest write in flight durable and returns it, without telling the node.
-    pub fn finish_write(&mut self) -> Option<Persist> {
+    pub(crate) fn finish_write(&mut self) -> Option<Persist> {
         let batch = self.writes.pop_front()?;
         self.durable.write(&batch);
         Some(batch)
     }
 
     /// Snapshots the applied state, which allows the log to be compacted.
-    pub fn save_snapshot(&mut self) -> Option<SnapshotMeta> {
+    pub(crate) fn save_snapshot(&mut self) -> Option<SnapshotMeta> {
         let node = self.node.as_ref()?;
         let applied = node.status().applied;
         if applied <= self.durable.base.last.index {

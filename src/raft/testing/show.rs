@@ -12,17 +12,17 @@ use super::super::{
 };
 
 /// Formats a member as `n1`, and `None` as `-`.
-pub fn who(id: Option<NodeId>) -> String {
+pub(crate) fn who(id: Option<NodeId>) -> String {
     id.map_or_else(|| "-".to_owned(), |id| format!("n{id}"))
 }
 
 /// Formats a request id: `n1/7` is request 7 of member 1.
-pub fn request(id: RequestId) -> String {
+pub(crate) fn request(id: RequestId) -> String {
     format!("n{}/{}", id.origin, id.sequence)
 }
 
 /// Formats an entry: `2@1 "a"` is the command `a` at index 2, in term 1.
-pub fn entry(entry: &Entry) -> String {
+pub(crate) fn entry(entry: &Entry) -> String {
     let content = match &entry.payload {
         Payload::Noop => "noop".to_owned(),
         Payload::Command(proposal) => format!("\"{}\"", String::from_utf8_lossy(&proposal.data)),
@@ -33,7 +33,7 @@ pub fn entry(entry: &Entry) -> String {
 
 /// Formats a configuration, such as `voters 1+2+4 and 1+2+3, learner 5 (to vote for n2)`. The
 /// outgoing voters follow `and`, and learner 5 will replace member 2.
-pub fn configuration(config: &Configuration) -> String {
+pub(crate) fn configuration(config: &Configuration) -> String {
     let list = |ids: &BTreeSet<NodeId>| {
         let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
         ids.join("+")
@@ -60,7 +60,7 @@ pub fn configuration(config: &Configuration) -> String {
 }
 
 /// Formats entries as `[2@1 "a", 3@1 "b"]`. A long list is shortened in the middle.
-pub fn entries(list: &[Entry]) -> String {
+pub(crate) fn entries(list: &[Entry]) -> String {
     let shown: Vec<String> = match list {
         [first, _, .., _, end] if list.len() > 4 => {
             vec![entry(first), format!("… {} more …", list.len() - 2), entry(end)]
@@ -71,7 +71,7 @@ pub fn entries(list: &[Entry]) -> String {
 }
 
 /// Formats a message, such as `n1→n2 t3 Heartbeat commit 2 round 0`.
-pub fn message(message: &Message) -> String {
+pub(crate) fn message(message: &Message) -> String {
     let Message { from, to, term, body } = message;
     format!("n{from}→n{to} t{term} {}", self::body(body))
 }
@@ -122,7 +122,7 @@ fn body(body: &Body) -> String {
 }
 
 /// Formats a disk write, such as `write #2: term 1 vote n1 commit 0 [1@1 noop]`.
-pub fn batch(batch: &Persist) -> String {
+pub(crate) fn batch(batch: &Persist) -> String {
     let Persist { seq, hard_state, snapshot, entries, messages_after: _ } = batch;
     let mut text = format!("write #{}: term {}", seq.0, hard_state.term);
     write!(text, " vote {} commit {}", who(hard_state.vote), hard_state.commit)
@@ -137,7 +137,7 @@ pub fn batch(batch: &Persist) -> String {
 }
 
 /// Formats a change of role, term or leader, such as `candidate → leader, term 2, leader n1`.
-pub fn transition(before: Role, now: SoftState) -> String {
+pub(crate) fn transition(before: Role, now: SoftState) -> String {
     let change = if before == now.role {
         now.role.as_str().to_owned()
     } else {
@@ -147,7 +147,7 @@ pub fn transition(before: Role, now: SoftState) -> String {
 }
 
 /// Formats a node's status as one line.
-pub fn status(node: &RaftNode) -> String {
+pub(crate) fn status(node: &RaftNode) -> String {
     let status = node.status();
     format!(
         "{} term {} vote {} leader {} last {} persisted {} commit {} applied {}",
@@ -163,7 +163,7 @@ pub fn status(node: &RaftNode) -> String {
 }
 
 /// One line for each follower of a leader.
-pub fn peers(node: &RaftNode) -> Vec<String> {
+pub(crate) fn peers(node: &RaftNode) -> Vec<String> {
     let RoleState::Leader(leader) = &node.role else { return Vec::new() };
     let peers = leader.peers.iter().map(|(id, progress)| {
         let state = match progress.state() {
