@@ -36,7 +36,7 @@ impl Store {
     }
 
     /// Whether compacted history still occupies memory.
-    pub fn compaction_pending(&self) -> bool {
+    pub(crate) fn compaction_pending(&self) -> bool {
         self.changes.first() < self.compacted
             || self.changes.get(self.next_at(self.compacted)).is_some()
     }

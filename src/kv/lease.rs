@@ -23,7 +23,7 @@ use super::types::{
 };
 
 /// The maximum time to live of a lease, in seconds. The value is etcd's.
-pub const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
+pub(crate) const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
 impl LeaseGrantRequest {
     /// Validates the request.
@@ -39,7 +39,7 @@ impl LeaseGrantRequest {
     }
 
     /// The granted time to live in seconds, which is at least one.
-    pub fn granted_ttl_s(&self) -> i64 {
+    pub(crate) fn granted_ttl_s(&self) -> i64 {
         self.ttl_s.max(1)
     }
 }
@@ -84,7 +84,7 @@ impl LeaseChange {
 
     /// Converts this lease change for the case that an alarm blocked its command. A revocation
     /// becomes `NotRevoked`. Any other change becomes `None`, and is not reported.
-    pub fn forbidden(self) -> Option<Self> {
+    pub(crate) fn forbidden(self) -> Option<Self> {
         match self {
             Self::Revoked(id) => Some(Self::NotRevoked(id)),
             Self::Granted(_) | Self::Checkpointed(_) | Self::NotRevoked(_) | Self::Replaced(_) => {
@@ -151,7 +151,10 @@ impl Store {
     }
 
     /// The leases with ids above `after`, in order of id. Lets a caller read them in batches.
-    pub fn leases_above(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseState> + '_ {
+    pub(crate) fn leases_above(
+        &self,
+        after: Option<LeaseId>,
+    ) -> impl Iterator<Item = LeaseState> + '_ {
         self.leases.above(after)
     }
 
@@ -162,7 +165,7 @@ impl Store {
     }
 
     /// The number of leases.
-    pub fn lease_count(&self) -> usize {
+    pub(crate) fn lease_count(&self) -> usize {
         self.leases.len()
     }
 
@@ -173,7 +176,11 @@ impl Store {
 
     /// The keys of lease `id` that are greater than `after`, in order. Lets a caller read them in
     /// batches. Empty if the lease does not exist.
-    pub fn lease_keys_above(&self, id: LeaseId, after: &[u8]) -> impl Iterator<Item = Bytes> + '_ {
+    pub(crate) fn lease_keys_above(
+        &self,
+        id: LeaseId,
+        after: &[u8],
+    ) -> impl Iterator<Item = Bytes> + '_ {
         let above: Bounds<'_> = (Bound::Excluded(after), Bound::Unbounded);
         let keys = self.leases.keys(id).map(|keys| keys.range::<[u8], _>(above));
         keys.into_iter().flatten().map(|key| Bytes::copy_from_slice(key.as_slice()))

@@ -86,7 +86,7 @@ impl Machine {
     }
 
     /// A handle that shows whether authentication is on, without locking this machine.
-    pub fn auth_switch(&self) -> AuthSwitch {
+    pub(crate) fn auth_switch(&self) -> AuthSwitch {
         self.auth.clone()
     }
 
@@ -211,7 +211,7 @@ impl Machine {
     /// Takes the scan that computes this member's hash for the corruption check in progress.
     /// Returns `None` if the scan was already taken, or if a snapshot was loaded after the check
     /// began. In the latter case this member reports no hash.
-    pub fn take_hash_check(&self) -> Option<HashCheckScan> {
+    pub(crate) fn take_hash_check(&self) -> Option<HashCheckScan> {
         self.hash_check.locked().take()
     }
 

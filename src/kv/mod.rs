@@ -78,42 +78,50 @@ pub mod testing;
 mod tests;
 
 pub use alarm::ALARMS_MAX;
-pub use auth::read::AuthRead;
+pub(crate) use auth::read::AuthRead;
 pub use auth::{
-    Access, Auth, AuthAnswer, AuthRequest, AuthResponse, AuthSwitch, Credential, Envelope,
-    Identity, Permission, PermissionKind, Principal, ROOT, UserRecord,
+    Access, AuthAnswer, AuthRequest, AuthResponse, Envelope, Identity, Permission, PermissionKind,
+    Principal,
 };
+pub(crate) use auth::{Auth, AuthSwitch, Credential, ROOT, UserRecord};
 pub use command::Command;
 pub use command::codec::DecodeError;
 pub(crate) use command::validate::TXN_OPS_CEILING;
-pub use command::validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
-pub use command::write_request::WriteRequest;
+pub(crate) use command::validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
+pub(crate) use command::write_request::WriteRequest;
 pub use error::Error;
-pub use figures::StoreFigures;
-pub use lease::{LEASE_TTL_MAX_S, LeaseChange};
+pub(crate) use figures::StoreFigures;
+pub(crate) use lease::{LEASE_TTL_MAX_S, LeaseChange};
 pub use machine::{LogPosition, Machine};
-pub use read::answer::{Answer, AnswerLost, AnswerScan, Estimate};
-pub use read::found::{Found, KeyValueRef, Piece};
-pub use read::hash::{HashCheckScan, HashScan, StoreHash};
-pub use read::live_scan::LiveScan;
+pub use read::answer::Answer;
+pub(crate) use read::answer::{AnswerLost, AnswerScan, Estimate};
+pub(crate) use read::found::{Found, KeyValueRef, Piece};
+pub use read::hash::StoreHash;
+pub(crate) use read::hash::{HashCheckScan, HashScan};
+pub(crate) use read::live_scan::LiveScan;
 pub use read::range::RangeScan;
-pub use read::txn_scan::TxnScan;
+pub(crate) use read::txn_scan::TxnScan;
 pub(crate) use snapshot::bump::{is_ahead_of_clock, raised_revision, reverted_revision};
 pub use snapshot::error::SnapshotError;
 pub(crate) use snapshot::foreign::{ForeignVersions, Placeholder};
-pub use snapshot::live::{LiveKeys, LiveSnapshot};
+pub(crate) use snapshot::live::LiveSnapshot;
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use store::Store;
-pub use store::counts::OperationCounts;
+pub(crate) use store::counts::OperationCounts;
 pub(crate) use store::sizes::Sizes;
-pub use types::{
-    Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, CompactionRequest,
-    CompactionResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    DeleteRangeResponse, Event, EventKind, HashCheckRequest, HashCheckResponse, HashReportRequest,
-    HashReportResponse, KeyValue, LeaseCheckpoint, LeaseCheckpointRequest, LeaseCheckpointResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseId, LeaseRevokeRequest, LeaseRevokeResponse,
-    LeaseState, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, Response,
-    ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
+#[cfg(test)]
+pub(crate) use types::LeaseCheckpointResponse;
+pub(crate) use types::{
+    Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, HashCheckRequest,
+    HashReportRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantResponse,
+    LeaseRevokeResponse,
 };
+pub use types::{
+    CompactionRequest, CompactionResponse, Compare, CompareResult, CompareTarget,
+    DeleteRangeRequest, DeleteRangeResponse, Event, EventKind, KeyValue, LeaseGrantRequest,
+    LeaseId, LeaseRevokeRequest, LeaseState, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, Response, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
+};
+pub use watch::KeySet;
 pub(crate) use watch::SparseChanges;
-pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionReader};
+pub(crate) use watch::{ChangeReader, Compacted, History, KeySetIndex, RevisionReader};

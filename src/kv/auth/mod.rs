@@ -38,10 +38,10 @@ pub use self::envelope::{Envelope, Identity, Principal};
 pub use self::permits::Access;
 pub use self::requests::{AuthAnswer, AuthRequest, AuthResponse, Permission, PermissionKind};
 pub(super) use self::snapshot::AuthTable;
-pub use self::snapshot::UserRecord;
+pub(crate) use self::snapshot::UserRecord;
 
 /// The name of the administrator, and of the role that permits everything.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 /// The estimated size in memory of a user, a role or a permission, without names and keys.
 const ENTRY_BYTES: usize = 256;
@@ -140,14 +140,14 @@ fn permissions(role: &Role) -> Vec<Permission> {
 
 /// The data for verifying a user's passwords and tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Credential {
+pub(crate) struct Credential {
     /// The bcrypt hash of the password. An empty hash matches no password.
-    pub password_hash: Bytes,
+    pub(crate) password_hash: Bytes,
     /// Whether the user has no password and can only authenticate with its certificate.
-    pub no_password: bool,
+    pub(crate) no_password: bool,
     /// The auth revision at which the password was set. It changes with each new password, and if
     /// the user is deleted and added again.
-    pub revision: u64,
+    pub(crate) revision: u64,
 }
 
 impl Auth {
@@ -162,12 +162,12 @@ impl Auth {
     }
 
     /// The secret with which members sign tokens. Empty while authentication is off.
-    pub fn secret(&self) -> &Bytes {
+    pub(crate) fn secret(&self) -> &Bytes {
         &self.secret
     }
 
     /// The credential of user `name`, if it exists.
-    pub fn credential(&self, name: &str) -> Option<Credential> {
+    pub(crate) fn credential(&self, name: &str) -> Option<Credential> {
         self.users.get(name).map(|user| Credential {
             password_hash: user.password_hash.clone(),
             no_password: user.no_password,

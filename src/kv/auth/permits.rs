@@ -99,7 +99,7 @@ impl Store {
     ///
     /// The proposing member calls this. Relaxing the check at apply time instead would make members
     /// diverge, because earlier releases still reject the old revision.
-    pub fn renew_identity(&self, principal: &mut Principal, command: &Command) {
+    pub(crate) fn renew_identity(&self, principal: &mut Principal, command: &Command) {
         let Principal::Client(identity) = principal else { return };
         let needs_no_keys = match command {
             Command::LeaseGrant(_) => true,
@@ -115,7 +115,11 @@ impl Store {
 
     /// Checks that `principal` may execute `command`. The check at apply time is authoritative,
     /// because permissions may have changed since the command was proposed.
-    pub fn permits_command(&self, principal: &Principal, command: &Command) -> Result<(), Error> {
+    pub(crate) fn permits_command(
+        &self,
+        principal: &Principal,
+        command: &Command,
+    ) -> Result<(), Error> {
         if !self.auth.enabled {
             return Ok(());
         }

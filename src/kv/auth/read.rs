@@ -12,7 +12,7 @@ use super::{AuthAnswer, AuthRequest, AuthResponse, Permission};
 
 /// Reads users or roles. `A` is the type of the answer.
 #[derive(Clone, Debug)]
-pub struct AuthRead<A> {
+pub(crate) struct AuthRead<A> {
     request: AuthRequest,
     answer: PhantomData<A>,
 }
@@ -25,31 +25,31 @@ impl<A> AuthRead<A> {
 
 impl AuthRead<bool> {
     /// Whether authentication is on.
-    pub fn status() -> Self {
+    pub(crate) fn status() -> Self {
         Self::of(AuthRequest::Status)
     }
 }
 
 impl AuthRead<Vec<String>> {
     /// The roles of a user, in order.
-    pub fn user(name: String) -> Self {
+    pub(crate) fn user(name: String) -> Self {
         Self::of(AuthRequest::UserGet { name })
     }
 
     /// The names of all users, in order.
-    pub fn users() -> Self {
+    pub(crate) fn users() -> Self {
         Self::of(AuthRequest::UserList)
     }
 
     /// The names of all roles, in order.
-    pub fn roles() -> Self {
+    pub(crate) fn roles() -> Self {
         Self::of(AuthRequest::RoleList)
     }
 }
 
 impl AuthRead<Vec<Permission>> {
     /// The permissions of a role, ordered by key.
-    pub fn role(name: String) -> Self {
+    pub(crate) fn role(name: String) -> Self {
         Self::of(AuthRequest::RoleGet { name })
     }
 }

@@ -34,7 +34,7 @@ impl Auth {
     /// Builds the auth state from another cluster's users and roles. The result has no token
     /// secret, even if authentication is on; see
     /// [`AuthRequest::Enable`](super::AuthRequest::Enable).
-    pub fn of_another_cluster(
+    pub(crate) fn of_another_cluster(
         enabled: bool,
         revision: u64,
         roles: impl IntoIterator<Item = (String, Vec<Permission>)>,
@@ -71,7 +71,7 @@ impl Auth {
     }
 
     /// All roles with their permissions, by name.
-    pub fn roles(&self) -> impl Iterator<Item = (String, Vec<Permission>)> + '_ {
+    pub(crate) fn roles(&self) -> impl Iterator<Item = (String, Vec<Permission>)> + '_ {
         self.roles.iter().map(|(name, role)| (name.clone(), permissions(role)))
     }
 

@@ -151,7 +151,7 @@ impl Command {
     }
 
     /// Whether the command changes keys, history or leases.
-    pub fn changes_data(&self) -> bool {
+    pub(crate) fn changes_data(&self) -> bool {
         match self {
             Self::Put(_)
             | Self::DeleteRange(_)
@@ -170,7 +170,7 @@ impl Command {
     /// Whether the command lists every key that it reads or changes, so that its apply time is
     /// proportional to its size. Ranges, compactions and lease revocations can take time
     /// proportional to the size of the store.
-    pub fn names_its_keys(&self) -> bool {
+    pub(crate) fn names_its_keys(&self) -> bool {
         match self {
             Self::Put(_)
             | Self::LeaseGrant(_)

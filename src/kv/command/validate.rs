@@ -12,7 +12,7 @@ use crate::kv::types::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, 
 
 /// The default limit on the comparisons of a transaction, and on the operations in each branch. A
 /// nested transaction shares the limit with the transactions that enclose it.
-pub const TXN_OPS_MAX: usize = 128;
+pub(crate) const TXN_OPS_MAX: usize = 128;
 
 /// The highest limit that an operator may set instead of [`TXN_OPS_MAX`]. Apply enforces only this
 /// ceiling, because members with different settings must reach the same result.
@@ -20,7 +20,7 @@ pub(crate) const TXN_OPS_CEILING: usize = 32 << 10;
 
 /// The maximum nesting depth of a transaction in the log, counting the outermost. It is low enough
 /// that recursion cannot overflow the stack. The gRPC decoder limits clients further.
-pub const TXN_DEPTH_MAX: usize = 64;
+pub(crate) const TXN_DEPTH_MAX: usize = 64;
 
 impl RangeRequest {
     /// Validates the request.
@@ -29,7 +29,7 @@ impl RangeRequest {
     }
 
     /// Whether the request excludes keys by revision.
-    pub fn has_filters(&self) -> bool {
+    pub(crate) fn has_filters(&self) -> bool {
         let bounds = [
             self.min_mod_revision,
             self.max_mod_revision,

@@ -79,17 +79,17 @@ impl AnswerScan {
     }
 
     /// The size in memory of the keys that were read so far.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.ranges.held_bytes()
     }
 
     /// Begins to estimate the memory that the complete response will need.
-    pub fn estimate(&self) -> Estimate {
+    pub(crate) fn estimate(&self) -> Estimate {
         self.ranges.estimate()
     }
 
     /// Whether [`Self::collect`] is slow because it has to sort.
-    pub fn is_long_to_sort(&self) -> bool {
+    pub(crate) fn is_long_to_sort(&self) -> bool {
         self.ranges.are_long_to_sort()
     }
 
@@ -102,14 +102,14 @@ impl AnswerScan {
 /// Measures the size of the response to a read, or to a command as if it were applied now. It runs
 /// the same scans but keeps no keys.
 #[derive(Debug)]
-pub struct Estimate {
+pub(crate) struct Estimate {
     ranges: Ranges,
 }
 
 impl Estimate {
     /// Whether the response size of `command` must be estimated, because one of its operations may
     /// return more than one key.
-    pub fn is_due(command: &Command) -> bool {
+    pub(crate) fn is_due(command: &Command) -> bool {
         match command {
             Command::Put(_)
             | Command::Compact(_)
@@ -127,7 +127,7 @@ impl Estimate {
 
     /// Begins to estimate the memory of the response to `command`. Returns `None` if the command
     /// reads no key range, or would be rejected.
-    pub fn new(command: &Command, store: &Store) -> Option<Self> {
+    pub(crate) fn new(command: &Command, store: &Store) -> Option<Self> {
         let mut notes = Notes::default();
         match command {
             Command::Put(_)
@@ -154,24 +154,24 @@ impl Estimate {
     }
 
     /// Looks at up to `keys_max` more keys. True if none are left, or if the store was replaced.
-    pub fn step(&mut self, store: &Store, keys_max: usize) -> bool {
+    pub(crate) fn step(&mut self, store: &Store, keys_max: usize) -> bool {
         !self.ranges.are_of(store) || self.ranges.step(store, keys_max)
     }
 
     /// The size in memory of the keys that were found so far.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.ranges.held_bytes()
     }
 
     /// The peak memory of the response while it is collected, before it is sorted and truncated.
-    pub fn peak_bytes(&self) -> u64 {
+    pub(crate) fn peak_bytes(&self) -> u64 {
         self.ranges.scans.iter().map(RangeScan::peak_bytes).sum()
     }
 }
 
 impl RangeScan {
     /// Begins to estimate the memory that the result of this range scan will need.
-    pub fn estimate(&self) -> Estimate {
+    pub(crate) fn estimate(&self) -> Estimate {
         Estimate::of(self.pin.clone(), std::slice::from_ref(self))
     }
 }

@@ -37,22 +37,22 @@ impl Found {
     }
 
     /// The last key.
-    pub fn last_key(&self) -> Option<&[u8]> {
+    pub(crate) fn last_key(&self) -> Option<&[u8]> {
         self.pieces.last().and_then(|piece| piece.0.last()).map(Version::key)
     }
 
     /// The memory that this result would keep allocated if the store dropped all of these keys.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.held_bytes
     }
 
     /// The pieces, in order.
-    pub fn into_pieces(self) -> Vec<Piece> {
+    pub(crate) fn into_pieces(self) -> Vec<Piece> {
         self.pieces
     }
 
     /// Copies all keys into a `Vec`. Use it only for short results.
-    pub fn to_list(&self) -> Vec<KeyValue> {
+    pub(crate) fn to_list(&self) -> Vec<KeyValue> {
         let mut list = Vec::with_capacity(self.len());
         for piece in &self.pieces {
             list.extend(piece.0.iter().map(Version::to_key_value));
@@ -63,21 +63,21 @@ impl Found {
 
 /// Consecutive keys of a [`Found`].
 #[derive(Debug)]
-pub struct Piece(Vec<Version>);
+pub(crate) struct Piece(Vec<Version>);
 
 impl Piece {
     /// The number of keys.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Whether there are no keys.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The key at index `place`.
-    pub fn get(&self, place: usize) -> Option<KeyValueRef<'_>> {
+    pub(crate) fn get(&self, place: usize) -> Option<KeyValueRef<'_>> {
         self.0.get(place).map(|version| KeyValueRef {
             key: version.key(),
             create_revision: version.create,
@@ -89,43 +89,43 @@ impl Piece {
     }
 
     /// The value at index `place`. It shares the store's bytes instead of copying them.
-    pub fn value(&self, place: usize) -> Option<Bytes> {
+    pub(crate) fn value(&self, place: usize) -> Option<Bytes> {
         self.0.get(place).map(|version| version.to_key_value().value)
     }
 
     /// All keys, in order.
-    pub fn iter(&self) -> impl Iterator<Item = KeyValueRef<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = KeyValueRef<'_>> {
         (0..self.len()).filter_map(|place| self.get(place))
     }
 }
 
 /// A [`KeyValue`] that borrows its bytes from the store.
 #[derive(Clone, Copy, Debug)]
-pub struct KeyValueRef<'a> {
+pub(crate) struct KeyValueRef<'a> {
     /// See [`KeyValue::key`].
-    pub key: &'a [u8],
+    pub(crate) key: &'a [u8],
     /// See [`KeyValue::create_revision`].
-    pub create_revision: i64,
+    pub(crate) create_revision: i64,
     /// See [`KeyValue::mod_revision`].
-    pub mod_revision: i64,
+    pub(crate) mod_revision: i64,
     /// See [`KeyValue::version`].
-    pub version: i64,
+    pub(crate) version: i64,
     /// See [`KeyValue::value`].
-    pub value: &'a [u8],
+    pub(crate) value: &'a [u8],
     /// See [`KeyValue::lease`].
-    pub lease: i64,
+    pub(crate) lease: i64,
 }
 
 impl KeyValueRef<'_> {
     /// The memory that a reference to this key keeps in use.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         (size_of::<Version>() + self.key.len() + self.value.len()) as u64
     }
 }
 
 impl KeyValue {
     /// Borrows the bytes of this value.
-    pub fn by_reference(&self) -> KeyValueRef<'_> {
+    pub(crate) fn by_reference(&self) -> KeyValueRef<'_> {
         KeyValueRef {
             key: &self.key,
             create_revision: self.create_revision,
@@ -181,7 +181,7 @@ impl ResponseOp<Found> {
 
 impl TxnResponse<Found> {
     /// Bytes that this result keeps alive.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.responses.iter().map(ResponseOp::held_bytes).sum()
     }
 
@@ -195,7 +195,7 @@ impl TxnResponse<Found> {
 
 impl Response<Found> {
     /// Bytes that this result keeps alive.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         match self {
             Self::Put(put) => put.held_bytes(),
             Self::DeleteRange(deletion) => deletion.prev_kvs.held_bytes(),

@@ -24,7 +24,7 @@ pub struct StoreHash {
     /// compaction.
     pub compact_revision: i64,
     /// The last covered revision.
-    pub hash_revision: i64,
+    pub(crate) hash_revision: i64,
 }
 
 /// Computes the hash, for the store itself and for its snapshots.
@@ -74,7 +74,7 @@ const VERSION_OVERHEAD_BYTES: usize = 256;
 
 /// Computes a hash in steps, like a [`RangeScan`](crate::kv::RangeScan).
 #[derive(Debug)]
-pub struct HashScan {
+pub(crate) struct HashScan {
     requested_revision: i64,
     result: StoreHash,
     pin: Pin,
@@ -87,7 +87,7 @@ pub struct HashScan {
 
 impl HashScan {
     /// Begins to hash the history up to `revision`, or all of it if `revision` is 0.
-    pub fn new(revision: i64, store: &Store) -> Result<Self, Error> {
+    pub(crate) fn new(revision: i64, store: &Store) -> Result<Self, Error> {
         let result = StoreHash {
             hash: 0,
             revision: store.revision,
@@ -101,13 +101,13 @@ impl HashScan {
 
     /// Whether the scan can continue in `store`. False if a snapshot has replaced the store, or the
     /// scan's pin was revoked.
-    pub fn is_of(&self, store: &Store) -> bool {
+    pub(crate) fn is_of(&self, store: &Store) -> bool {
         self.pin.is_of(&store.pins)
     }
 
     /// Hashes up to `keys_max` more keys. True if none are left. Starts again if a snapshot has
     /// replaced the store.
-    pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, Error> {
+    pub(crate) fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, Error> {
         if self.done {
             return Ok(true);
         }
@@ -120,7 +120,7 @@ impl HashScan {
     }
 
     /// The hash, once [`Self::step`] has returned true.
-    pub fn finish(self) -> StoreHash {
+    pub(crate) fn finish(self) -> StoreHash {
         assert!(self.done, "`finish` was called before the last step");
         StoreHash { hash: self.hasher.finish(), ..self.result }
     }
@@ -159,11 +159,11 @@ impl HashScan {
 /// The scan with which a member computes its hash for a corruption check (see `corruption`). It
 /// pins the history that it needs.
 #[derive(Debug)]
-pub struct HashCheckScan {
+pub(crate) struct HashCheckScan {
     /// The log index of the command that began the hash check.
-    pub check: u64,
+    pub(crate) check: u64,
     /// The scan.
-    pub scan: HashScan,
+    pub(crate) scan: HashScan,
 }
 
 impl Store {

@@ -34,7 +34,7 @@ pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// Reads the existing keys of one revision in steps, ordered by their last change.
 #[derive(Debug)]
-pub struct LiveScan {
+pub(crate) struct LiveScan {
     revision: i64,
     pin: Pin,
     gathered_max: usize,
@@ -92,7 +92,7 @@ fn visible(record: &KeyVersions, main: i64, has_deletions: bool) -> Option<&Vers
 
 impl LiveScan {
     /// Begins a scan of `store` as it is now.
-    pub fn new(store: &Store) -> Self {
+    pub(crate) fn new(store: &Store) -> Self {
         Self::within(store, GATHERED_MIN.max(store.live_keys().div_ceil(PASSES_MAX)))
     }
 
@@ -132,12 +132,12 @@ impl LiveScan {
     }
 
     /// The revision of the scan.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.revision
     }
 
     /// Restarts the scan from its first key, at the same revision.
-    pub fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.stage = match self.stage {
             Stage::Repeat { .. } | Stage::Done => Stage::Repeat { next: 0 },
             Stage::Gather { .. } | Stage::Visit { .. } => {
@@ -153,7 +153,7 @@ impl LiveScan {
     /// # Errors
     ///
     /// If a snapshot has replaced the store, or the history was freed.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         store: &Store,
         keys_max: usize,

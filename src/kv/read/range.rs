@@ -90,7 +90,7 @@ impl RangeScan {
     /// Makes the scan stop one key after the request's limit, so the response's `count` omits the
     /// rest of the range. The request must be in key order and have no revision filters.
     #[must_use]
-    pub fn ending_at_limit(mut self) -> Self {
+    pub(crate) fn ending_at_limit(mut self) -> Self {
         assert!(
             !needs_sorting(&self.request) && !self.request.has_filters(),
             "only an unfiltered scan in key order can end at its limit"
@@ -144,7 +144,7 @@ impl RangeScan {
     }
 
     /// The size in memory of the keys that were found so far.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         let Kept { len, bytes, measured_only, .. } = self.kept;
         match limit(&self.request) {
             // Sorting will keep only `limit` of the found keys. Assume that they have the average
@@ -165,7 +165,7 @@ impl RangeScan {
     }
 
     /// Whether [`Self::collect`] takes long, since it has to sort many keys.
-    pub fn is_long_to_sort(&self) -> bool {
+    pub(crate) fn is_long_to_sort(&self) -> bool {
         needs_sorting(&self.request) && self.kept.len > PIECE_KEYS
     }
 

@@ -13,7 +13,7 @@ use super::range::RangeScan;
 
 /// A read-only transaction, executed in steps.
 #[derive(Debug)]
-pub struct TxnScan {
+pub(crate) struct TxnScan {
     request: TxnRequest,
     outline: Outline,
     ranges: Ranges,
@@ -24,7 +24,7 @@ impl TxnScan {
     /// pins the revision.
     ///
     /// Panics if the transaction might write. Such a transaction has to go through the log.
-    pub fn new(request: TxnRequest, store: &Store) -> Result<Self, Error> {
+    pub(crate) fn new(request: TxnRequest, store: &Store) -> Result<Self, Error> {
         assert!(request.is_read_only(), "a transaction that may write goes through the log");
         let plan = txn::plan(store, &request)?;
         store.counts.txn(plan.steps.len());
@@ -36,7 +36,7 @@ impl TxnScan {
 
     /// Reads up to `keys_max` more keys. True if none are left. Starts again if a snapshot has
     /// replaced the store.
-    pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, Error> {
+    pub(crate) fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, Error> {
         if !self.ranges.are_of(store) {
             *self = Self::new(std::mem::take(&mut self.request), store)?;
         }
@@ -44,27 +44,27 @@ impl TxnScan {
     }
 
     /// The size in memory of the keys that were found so far.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.ranges.held_bytes()
     }
 
     /// Begins to estimate the memory that the transaction's response will need.
-    pub fn estimate(&self) -> Estimate {
+    pub(crate) fn estimate(&self) -> Estimate {
         self.ranges.estimate()
     }
 
     /// Whether [`Self::collect`] is slow because it has to sort.
-    pub fn is_long_to_sort(&self) -> bool {
+    pub(crate) fn is_long_to_sort(&self) -> bool {
         self.ranges.are_long_to_sort()
     }
 
     /// The response, once [`Self::step`] has returned true.
-    pub fn finish(self) -> TxnResponse {
+    pub(crate) fn finish(self) -> TxnResponse {
         self.collect().listed()
     }
 
     /// Like [`finish`](Self::finish), without copying keys and values.
-    pub fn collect(self) -> TxnResponse<Found> {
+    pub(crate) fn collect(self) -> TxnResponse<Found> {
         match self.outline.fill(&mut self.ranges.finish()) {
             ResponseOp::Txn(response) => response,
             ResponseOp::Range(_) | ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => {

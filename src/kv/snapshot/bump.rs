@@ -68,7 +68,7 @@ impl Machine {
     /// Returns a machine with the same keys at a far higher revision, and with all earlier
     /// revisions compacted. `now` is the Unix time.
     #[must_use]
-    pub fn bumped(self, now: Duration) -> Self {
+    pub(crate) fn bumped(self, now: Duration) -> Self {
         mutate!(RevisionsReused => return self);
         let revision = raised_revision(self.store().revision(), now);
         self.raised_to(revision)

@@ -35,7 +35,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// Whether a later release may have written the snapshot.
-    pub const fn is_of_later_release(&self) -> bool {
+    pub(crate) const fn is_of_later_release(&self) -> bool {
         matches!(self, Self::Decode(DecodeError::Version(_) | DecodeError::Kind { .. }))
     }
 }

@@ -16,12 +16,12 @@ use super::foreign::{ForeignVersions, Retained};
 use super::sections::{self, Section};
 
 /// The existing keys, each with the sub-revision of its last change.
-pub type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
+pub(crate) type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
 
 /// A snapshot built from individual keys. It yields chunks for
 /// [`SnapshotLoader`](crate::kv::SnapshotLoader).
 #[derive(Debug)]
-pub struct LiveSnapshot {
+pub(crate) struct LiveSnapshot {
     head: Option<Vec<u8>>,
     keys: Retained,
     sections: VecDeque<Section>,
@@ -37,7 +37,7 @@ impl LiveSnapshot {
     /// # Errors
     ///
     /// [`SnapshotError::Invalid`] if the revision of a key is invalid.
-    pub fn new(
+    pub(crate) fn new(
         revision: i64,
         keys: LiveKeys,
         leases: &BTreeMap<LeaseId, LeaseState>,
@@ -87,7 +87,7 @@ impl LiveSnapshot {
 
     /// The next chunk, or none after the last. It exceeds `bytes_max` only slightly, unless a
     /// single key is larger.
-    pub fn next_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
+    pub(crate) fn next_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         if let Some(head) = self.head.take() {
             return Some(head.into());
         }

@@ -17,11 +17,11 @@ pub struct OperationCounts {
     /// Puts.
     pub puts: u64,
     /// Deletions of a key or a range.
-    pub deletes: u64,
+    pub(crate) deletes: u64,
     /// Reads of a key or a range.
     pub ranges: u64,
     /// Transactions of more than one operation.
-    pub txns: u64,
+    pub(crate) txns: u64,
 }
 
 impl Counts {

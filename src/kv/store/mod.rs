@@ -151,7 +151,7 @@ impl Store {
     }
 
     /// Whether the data of `member` differs from that of the others, or may differ.
-    pub fn is_corrupt(&self, member: u64) -> bool {
+    pub(crate) fn is_corrupt(&self, member: u64) -> bool {
         self.alarms.is_corrupt(member)
     }
 

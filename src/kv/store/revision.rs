@@ -4,17 +4,17 @@
 /// The position of a change in the history of the store. Requests and responses only contain
 /// `main`, as in etcd, since all changes of a command become visible together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Revision {
+pub(crate) struct Revision {
     /// The revision of the command. The first is 2, since an empty store is at revision 1.
-    pub main: i64,
+    pub(crate) main: i64,
     /// The change within the command, counted from 0.
-    pub sub: u32,
+    pub(crate) sub: u32,
 }
 
 impl Revision {
     /// The position after all changes of revision `main`. A read at this position sees the whole
     /// revision.
-    pub fn end_of(main: i64) -> Self {
+    pub(crate) fn end_of(main: i64) -> Self {
         Self { main, sub: u32::MAX }
     }
 
@@ -25,9 +25,9 @@ impl Revision {
     }
 
     /// The revision of an empty store.
-    pub const EMPTY_MAIN: i64 = 1;
+    pub(crate) const EMPTY_MAIN: i64 = 1;
 
     /// The value of `compacted` before the first compaction. It is negative, so that a first
     /// compaction at revision 0 succeeds.
-    pub const NEVER_COMPACTED: i64 = -1;
+    pub(crate) const NEVER_COMPACTED: i64 = -1;
 }

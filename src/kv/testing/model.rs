@@ -180,7 +180,7 @@ impl Execution<'_> {
     }
 
     /// The keys that are attached to a lease, in order.
-    pub fn attached(&self, lease: LeaseId) -> Vec<Bytes> {
+    pub(crate) fn attached(&self, lease: LeaseId) -> Vec<Bytes> {
         let first = Bytes::from_static(b"\0");
         let all = self.range_now(&first, &first);
         all.into_iter().filter(|kv| kv.lease == lease.0).map(|kv| kv.key).collect()

@@ -79,7 +79,7 @@ impl KeySet {
 
 /// An index from keys to watches. `T` identifies a watch.
 #[derive(Debug)]
-pub struct KeySetIndex<T> {
+pub(crate) struct KeySetIndex<T> {
     keys: BTreeMap<Arc<[u8]>, Owners<T>>,
     ranges: IntervalTree<T>,
 }
@@ -92,7 +92,7 @@ impl<T> Default for KeySetIndex<T> {
 
 impl<T: Clone + Ord> KeySetIndex<T> {
     /// Registers `watch` for `keys`.
-    pub fn insert(&mut self, keys: &KeySet, watch: T) {
+    pub(crate) fn insert(&mut self, keys: &KeySet, watch: T) {
         match keys {
             KeySet::One(key) => match self.keys.entry(Arc::clone(key)) {
                 Entry::Occupied(mut entry) => entry.get_mut().insert(watch),
@@ -105,7 +105,7 @@ impl<T: Clone + Ord> KeySetIndex<T> {
     }
 
     /// Unregisters `watch` from `keys`. Returns false if it was not registered.
-    pub fn remove(&mut self, keys: &KeySet, watch: &T) -> bool {
+    pub(crate) fn remove(&mut self, keys: &KeySet, watch: &T) -> bool {
         if !self.contains(keys, watch) {
             return false;
         }
@@ -121,7 +121,7 @@ impl<T: Clone + Ord> KeySetIndex<T> {
     }
 
     /// Whether `watch` is registered for exactly `keys`.
-    pub fn contains(&self, keys: &KeySet, watch: &T) -> bool {
+    pub(crate) fn contains(&self, keys: &KeySet, watch: &T) -> bool {
         let owners = match keys {
             KeySet::One(key) => self.keys.get(key),
             KeySet::Range(interval) => self.ranges.owners(interval),
@@ -131,13 +131,13 @@ impl<T: Clone + Ord> KeySetIndex<T> {
 
     /// Visits all watches of `key`. A watch that is registered for several key sets may be visited
     /// several times.
-    pub fn visit<'a>(&'a self, key: &[u8], mut visit: impl FnMut(&'a T)) {
+    pub(crate) fn visit<'a>(&'a self, key: &[u8], mut visit: impl FnMut(&'a T)) {
         self.keys.get(key).into_iter().flat_map(Owners::iter).for_each(&mut visit);
         self.ranges.visit(key, &mut visit);
     }
 
     /// Visits all watches.
-    pub fn visit_all<'a>(&'a self, mut visit: impl FnMut(&'a T)) {
+    pub(crate) fn visit_all<'a>(&'a self, mut visit: impl FnMut(&'a T)) {
         self.keys.values().flat_map(Owners::iter).for_each(&mut visit);
         self.ranges.visit_intervals(&mut |_: &'a Interval, owners: &'a Owners<T>| {
             owners.iter().for_each(&mut visit);
@@ -145,7 +145,7 @@ impl<T: Clone + Ord> KeySetIndex<T> {
     }
 
     /// The number of watches of `key`.
-    pub fn count(&self, key: &[u8]) -> usize {
+    pub(crate) fn count(&self, key: &[u8]) -> usize {
         self.keys.get(key).map_or(0, Owners::len) + self.ranges.count(key)
     }
 
@@ -155,7 +155,11 @@ impl<T: Clone + Ord> KeySetIndex<T> {
     /// 2. the keys that any other watch matches.
     ///
     /// Each distinct range is examined once, however many watches share it.
-    pub fn divide<'a>(&self, keys: &[&'a [u8]], keys_max: usize) -> (Vec<T>, BTreeSet<&'a [u8]>) {
+    pub(crate) fn divide<'a>(
+        &self,
+        keys: &[&'a [u8]],
+        keys_max: usize,
+    ) -> (Vec<T>, BTreeSet<&'a [u8]>) {
         let mut over_limit = Vec::new();
         let mut wanted: BTreeSet<&[u8]> =
             keys.iter().copied().filter(|key| self.keys.contains_key(*key)).collect();
@@ -180,26 +184,26 @@ pub struct Compacted {
 
 /// Reads the changes of a store in order, and pins the history that it has not read yet.
 #[derive(Clone, Debug)]
-pub struct ChangeReader {
+pub(crate) struct ChangeReader {
     read: i64,
     pin: Pin,
 }
 
 impl ChangeReader {
     /// Creates a reader that starts after the current revision of `store`.
-    pub fn begin(store: &Store) -> Self {
+    pub(crate) fn begin(store: &Store) -> Self {
         Self { read: store.revision(), pin: store.pins.pin(store.revision()) }
     }
 
     /// Creates a reader that starts at revision `next`, or after the store's current revision if
     /// `next` is beyond that. Returns `None` if the needed history is compacted.
-    pub fn begin_at(store: &Store, next: i64) -> Option<Self> {
+    pub(crate) fn begin_at(store: &Store, next: i64) -> Option<Self> {
         let read = store.revision().min(next - 1);
         (read >= store.compacted_revision()).then(|| Self { read, pin: store.pins.pin(read) })
     }
 
     /// The last revision that was read.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.read
     }
 
@@ -210,7 +214,7 @@ impl ChangeReader {
     /// # Errors
     ///
     /// The store was replaced, and the new one lacks the revision.
-    pub fn begin_revision(
+    pub(crate) fn begin_revision(
         &self,
         store: &Store,
         keys: KeySet,
@@ -225,12 +229,12 @@ impl ChangeReader {
     }
 
     /// The number of changes of the next revision, or 0 if there is none.
-    pub fn next_changes(&self, store: &Store) -> usize {
+    pub(crate) fn next_changes(&self, store: &Store) -> usize {
         store.changes.count(self.read + 1)
     }
 
     /// The keys that the next revision changes, sorted, with one entry per change.
-    pub fn next_keys<'a>(&self, store: &'a Store) -> Vec<&'a [u8]> {
+    pub(crate) fn next_keys<'a>(&self, store: &'a Store) -> Vec<&'a [u8]> {
         let main = self.read + 1;
         let changes = (0..u32::MAX).map_while(|sub| store.changes.get(Revision { main, sub }));
         let key = |change| match change {
@@ -249,7 +253,7 @@ impl ChangeReader {
     ///
     /// The store was replaced by one whose history begins later. The reader continues after the
     /// newest revision of the new store.
-    pub fn next(
+    pub(crate) fn next(
         &mut self,
         store: &Store,
         prev_kv: bool,
@@ -376,7 +380,7 @@ impl Store {
 /// Reads the events of one revision in steps. If a compaction between steps removes history that
 /// the reader needs, the next step fails instead of returning incomplete events.
 #[derive(Clone, Debug)]
-pub struct RevisionReader {
+pub(crate) struct RevisionReader {
     keys: KeySet,
     /// Whether the events contain the previous state of the key.
     prev_kv: bool,
@@ -396,7 +400,12 @@ impl RevisionReader {
     /// # Errors
     ///
     /// The revision is compacted.
-    pub fn begin(store: &Store, keys: KeySet, main: i64, prev_kv: bool) -> Result<Self, Compacted> {
+    pub(crate) fn begin(
+        store: &Store,
+        keys: KeySet,
+        main: i64,
+        prev_kv: bool,
+    ) -> Result<Self, Compacted> {
         Ok(Self::new(store, keys, main, prev_kv, horizon(store, main)?))
     }
 
@@ -407,23 +416,23 @@ impl RevisionReader {
 
     /// A copy of this reader that starts again at the first event.
     #[must_use]
-    pub fn restarted(&self) -> Self {
+    pub(crate) fn restarted(&self) -> Self {
         Self { next: Revision { sub: 0, ..self.next }, ended: false, ..self.clone() }
     }
 
     /// The revision that is being read.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.next.main
     }
 
     /// Whether all events were read.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.ended
     }
 
     /// Stops protecting this reader's history from compaction. A later step fails if the needed
     /// history has been compacted meanwhile.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.pin = None;
     }
 
@@ -433,7 +442,7 @@ impl RevisionReader {
     ///
     /// The needed history is compacted. This can happen only if the pin was released or revoked, or
     /// the store was replaced.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         store: &Store,
         changes_max: usize,
