@@ -84,7 +84,7 @@ pub fn open<D: Disk>(
 
 impl<D: Disk> OpenedDataDir<D> {
     /// Whether this is the member's first start.
-    pub fn is_first_start(&self) -> bool {
+    pub(crate) fn is_first_start(&self) -> bool {
         self.formed
     }
 
@@ -100,7 +100,7 @@ impl<D: Disk> OpenedDataDir<D> {
     }
 
     /// The start of the log: a snapshot, or index 0 and the first configuration.
-    pub fn base(&self) -> &SnapshotMeta {
+    pub(crate) fn base(&self) -> &SnapshotMeta {
         self.reader.base()
     }
 
@@ -165,7 +165,7 @@ fn writer<D: Disk>(disk: &D) -> Option<Identity> {
 ///
 /// A start may clear a directory without data. So the answer is false only if the whole log was
 /// read without a fault. A damaged or missing log counts as data, and [`open`] reports it.
-pub fn has_data<D: Disk>(disk: &D) -> bool {
+pub(crate) fn has_data<D: Disk>(disk: &D) -> bool {
     let Ok(names) = disk.list() else { return true };
     let holds_data = |name: &String| match segment::parse_name(name) {
         Some(number) => has_second_entry(disk, number).unwrap_or(true),

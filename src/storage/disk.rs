@@ -126,7 +126,7 @@ impl RealDisk {
     /// the handle frees the file's blocks, which takes up to half a second per gigabyte. That delay
     /// then blocks the receiver instead of the log.
     #[must_use]
-    pub fn with_deferred_freeing(self, removed: SyncSender<File>) -> Self {
+    pub(crate) fn with_deferred_freeing(self, removed: SyncSender<File>) -> Self {
         Self { removed: Some(removed), ..self }
     }
 

@@ -94,7 +94,7 @@ impl Error {
     }
 
     /// Whether nothing was written, so that the operation may be retried.
-    pub fn may_be_tried_again(&self) -> bool {
+    pub(crate) fn may_be_tried_again(&self) -> bool {
         match self {
             Self::NoRoom { .. } => true,
             Self::Io { .. }

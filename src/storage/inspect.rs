@@ -26,34 +26,34 @@ use super::wal::state::LogState;
 
 /// A segment of the log.
 #[derive(Debug)]
-pub struct SegmentReport {
+pub(crate) struct SegmentReport {
     /// The name of the segment's file.
-    pub name: String,
+    pub(crate) name: String,
     /// The segment's sequence number.
-    pub number: u64,
+    pub(crate) number: u64,
     /// The length of the file.
-    pub file_bytes: u64,
+    pub(crate) file_bytes: u64,
     /// The length of the part that is written.
-    pub used_bytes: u64,
+    pub(crate) used_bytes: u64,
     /// The member that wrote the segment.
-    pub identity: Option<Identity>,
+    pub(crate) identity: Option<Identity>,
     /// The first entry in the segment.
-    pub first: Option<EntryId>,
+    pub(crate) first: Option<EntryId>,
     /// The entry that was written to the segment last.
-    pub last: Option<EntryId>,
+    pub(crate) last: Option<EntryId>,
     /// The number of command entries.
-    pub commands: u64,
+    pub(crate) commands: u64,
     /// The number of configuration entries.
-    pub configurations: u64,
+    pub(crate) configurations: u64,
     /// The number of no-op entries. Each new leader appends one.
-    pub noops: u64,
+    pub(crate) noops: u64,
     /// Whether the segment ends with a torn write, as after a crash.
-    pub torn: bool,
+    pub(crate) torn: bool,
     /// Whether the log needs this segment. Unneeded segments are removed or reused at the next
     /// start.
-    pub needed: bool,
+    pub(crate) needed: bool,
     /// Damage that would prevent a start.
-    pub damage: Option<Error>,
+    pub(crate) damage: Option<Error>,
     /// The segment's configuration entries, except those overwritten later in the same segment.
     memberships: Vec<(Index, Configuration)>,
     /// The lowest entry index in the segment. Entries of earlier segments are overwritten from this
@@ -71,70 +71,70 @@ pub struct SegmentReport {
 
 /// A snapshot file.
 #[derive(Debug)]
-pub struct SnapshotReport {
+pub(crate) struct SnapshotReport {
     /// The name of the file.
-    pub name: String,
+    pub(crate) name: String,
     /// The length of the file.
-    pub file_bytes: u64,
+    pub(crate) file_bytes: u64,
     /// The member that wrote the snapshot.
-    pub identity: Option<Identity>,
+    pub(crate) identity: Option<Identity>,
     /// The snapshot's last entry and configuration.
-    pub meta: Option<SnapshotMeta>,
+    pub(crate) meta: Option<SnapshotMeta>,
     /// How many bytes of state machine data could be read.
-    pub content_bytes: u64,
+    pub(crate) content_bytes: u64,
     /// Whether the log needs this snapshot. Unneeded snapshots are removed at the next start.
-    pub needed: bool,
+    pub(crate) needed: bool,
     /// Damage that would prevent a start.
-    pub damage: Option<Error>,
+    pub(crate) damage: Option<Error>,
 }
 
 /// The log as a whole.
 #[derive(Clone, Debug)]
-pub struct LogReport {
+pub(crate) struct LogReport {
     /// Term, vote and commit index.
-    pub hard_state: HardState,
+    pub(crate) hard_state: HardState,
     /// The snapshot or initial configuration after which the log begins.
-    pub base: SnapshotMeta,
+    pub(crate) base: SnapshotMeta,
     /// The log's last entry.
-    pub last: EntryId,
+    pub(crate) last: EntryId,
     /// The first segment that is needed.
-    pub keep_from: u64,
+    pub(crate) keep_from: u64,
     /// The latest membership.
-    pub configuration: Configuration,
+    pub(crate) configuration: Configuration,
 }
 
 /// A data directory.
 #[derive(Debug, Default)]
-pub struct DirectoryReport {
+pub(crate) struct DirectoryReport {
     /// The member that owns the directory.
-    pub identity: Option<Identity>,
+    pub(crate) identity: Option<Identity>,
     /// The new cluster that this member has forced, if any.
-    pub new_cluster: Option<NewCluster>,
+    pub(crate) new_cluster: Option<NewCluster>,
     /// The fingerprint of the backup from which the cluster was restored, if any.
-    pub restored_from: Option<u64>,
+    pub(crate) restored_from: Option<u64>,
     /// The fence that keeps the directory from being served, if any.
-    pub fence: Option<Fence>,
+    pub(crate) fence: Option<Fence>,
     /// How many times a member has started with this directory.
-    pub restarts: u64,
+    pub(crate) restarts: u64,
     /// The id of this directory, and the recorded ids of the peers' directories.
-    pub directories: Option<DirectoriesFile>,
+    pub(crate) directories: Option<DirectoriesFile>,
     /// The log, if its newest segment can be read.
-    pub log: Option<LogReport>,
+    pub(crate) log: Option<LogReport>,
     /// How up to date the data are, if the member is a replica and has recorded its progress.
-    pub replica_progress: Option<ReplicaProgress>,
+    pub(crate) replica_progress: Option<ReplicaProgress>,
     /// The segments, oldest first.
-    pub segments: Vec<SegmentReport>,
+    pub(crate) segments: Vec<SegmentReport>,
     /// The snapshots, oldest first.
-    pub snapshots: Vec<SnapshotReport>,
+    pub(crate) snapshots: Vec<SnapshotReport>,
     /// The number and the total size of the files that are preallocated for the log.
-    pub spares: (usize, u64),
+    pub(crate) spares: (usize, u64),
     /// Damage that is not listed under a single segment or snapshot.
-    pub damages: Vec<Error>,
+    pub(crate) damages: Vec<Error>,
 }
 
 impl DirectoryReport {
     /// All damage that would prevent a start.
-    pub fn all_damages(&self) -> impl Iterator<Item = &Error> {
+    pub(crate) fn all_damages(&self) -> impl Iterator<Item = &Error> {
         let segments = self.segments.iter().filter(|segment| segment.needed);
         let segments = segments.filter_map(|segment| segment.damage.as_ref());
         let snapshots = self.snapshots.iter().filter(|snapshot| snapshot.needed);
@@ -170,7 +170,7 @@ impl DirectoryReport {
 
 /// Reads the segment `name` up to its end or the first damage. Returns `None` if `name` is not a
 /// segment name.
-pub fn segment<D: Disk>(disk: &D, name: &str) -> Option<SegmentReport> {
+pub(crate) fn segment<D: Disk>(disk: &D, name: &str) -> Option<SegmentReport> {
     let number = segment::parse_name(name)?;
     let mut report = SegmentReport {
         name: name.to_owned(),
@@ -264,7 +264,7 @@ impl SegmentReport {
 
 /// Reads the snapshot `name` up to its end or the first damage. Returns `None` if `name` is not a
 /// snapshot name.
-pub fn snapshot<D: Disk>(disk: &D, name: &str) -> Option<SnapshotReport> {
+pub(crate) fn snapshot<D: Disk>(disk: &D, name: &str) -> Option<SnapshotReport> {
     snapshot::parse_file_name(name)?;
     let mut report = SnapshotReport {
         name: name.to_owned(),
@@ -293,7 +293,7 @@ impl SnapshotReport {
 }
 
 /// Reads all of a data directory.
-pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
+pub(crate) fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
     let mut names = disk.list().context("list", || disk.path(""))?;
     names.sort_unstable();
     let mut report = DirectoryReport::default();

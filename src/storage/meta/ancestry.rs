@@ -27,7 +27,7 @@ pub struct Ancestry {
     /// was `auto`. With any other bump, the cluster id is enough to detect a repeated restore.
     pub restore: Option<RestorePoint>,
     /// The uses of `RAFT_FORCE_NEW_CLUSTER`, oldest first.
-    pub forces: Vec<Force>,
+    pub(crate) forces: Vec<Force>,
 }
 
 /// The state with which a restored cluster begins.

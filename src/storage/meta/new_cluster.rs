@@ -52,7 +52,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<NewCluster>, Error> {
 }
 
 /// Records `new`, durably.
-pub fn write<D: Disk>(disk: &D, new: &NewCluster) -> Result<(), Error> {
+pub(crate) fn write<D: Disk>(disk: &D, new: &NewCluster) -> Result<(), Error> {
     small_file::replace(disk, FILE, &render(new))
 }
 

@@ -21,10 +21,10 @@ pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
 /// The cluster family: the cluster id that the initial settings produce, ignoring any restore from
 /// a backup. Zero means unknown.
-pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
+pub(crate) const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
 
 /// How many confirmed `RAFT_FORCE_NEW_CLUSTER` attempts were refused since the last successful one.
-pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
+pub(crate) const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
 /// When the confirmation code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970.
 /// This time is an input to the confirmation code, which makes that code invalid for earlier copies
@@ -36,11 +36,11 @@ pub(crate) const FORCE_NONCE: NumberFile = NumberFile { name: "force-nonce", if_
 pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
 
 /// The member's id, written when the member learns that it was removed. Used only in a pod.
-pub const REMOVED: NumberFile = NumberFile { name: "removed", if_damaged: 0 };
+pub(crate) const REMOVED: NumberFile = NumberFile { name: "removed", if_damaged: 0 };
 
 /// A hash of the UID of the last Kubernetes pod in which this member knew a leader. Unused outside
 /// Kubernetes.
-pub const SERVED_IN: NumberFile = NumberFile { name: "served-in", if_damaged: 0 };
+pub(crate) const SERVED_IN: NumberFile = NumberFile { name: "served-in", if_damaged: 0 };
 
 impl NumberFile {
     /// Reads the number. A missing file gives zero, and a damaged file its conservative default.

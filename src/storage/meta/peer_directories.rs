@@ -40,14 +40,14 @@ pub struct Rejoined {
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DirectoriesFile {
+pub(crate) struct DirectoriesFile {
     /// The id of this directory.
-    pub own: DirectoryId,
+    pub(crate) own: DirectoryId,
     /// The cluster and term with which the member rejoined after losing its previous data
     /// directory, if that happened.
-    pub rejoined: Option<Rejoined>,
+    pub(crate) rejoined: Option<Rejoined>,
     /// The id of each peer's data directory, as recorded at first contact.
-    pub recorded: DirectoryIds,
+    pub(crate) recorded: DirectoryIds,
 }
 
 /// The ids of this member's data directory and of its peers' data directories. They are kept in
@@ -212,7 +212,7 @@ impl<D: Disk> PeerDirectories<D> {
 }
 
 /// The recorded directory ids of the peers. Empty if the file cannot be read.
-pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
+pub(crate) fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
     read(disk).ok().flatten().map_or_default(|content| content.recorded)
 }
 

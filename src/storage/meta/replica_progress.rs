@@ -17,7 +17,7 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 /// A lower bound on a replica's progress. Its log may contain later writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaProgress {
+pub(crate) struct ReplicaProgress {
     /// The replica has every write that was acknowledged before this time, in milliseconds since
     /// 1970.
     pub(crate) current_at_ms: u64,

@@ -12,7 +12,7 @@ const TITLE: &str = "restored from sha256 ";
 const FILE_BYTES_MAX: usize = 128;
 
 /// The fingerprint of the backup; `None` if the cluster was not restored.
-pub fn read<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
+pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     let mut parts = text.strip_prefix(TITLE).unwrap_or_default().split_whitespace();
@@ -27,7 +27,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
 }
 
 /// Records the fingerprint of the backup, durably.
-pub fn write<D: Disk>(disk: &D, hash: u64) -> Result<(), Error> {
+pub(crate) fn write<D: Disk>(disk: &D, hash: u64) -> Result<(), Error> {
     let text = format!("{TITLE}{hash:016x} {:08x}\n", checksum(hash));
     small_file::replace(disk, FILE, &text)
 }

@@ -28,7 +28,7 @@ use super::error::{Context, Error};
 use super::identity::Identity;
 
 /// The length of every chunk but the last.
-pub const CHUNK_BYTES: usize = 256 << 10;
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
 /// The size of a chunk's head, which holds its length and checksum.
 const CHUNK_HEAD_BYTES: usize = 8;
@@ -148,7 +148,7 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     /// The finished snapshot `meta`, whether or not the log refers to it yet.
-    pub fn finished(&self, meta: &SnapshotMeta) -> Result<SnapshotInfo, Error> {
+    pub(crate) fn finished(&self, meta: &SnapshotMeta) -> Result<SnapshotInfo, Error> {
         let name = file_name(meta.last);
         let reader = self.reader(&name)?;
         if reader.info.meta != *meta {
@@ -195,7 +195,7 @@ impl<D: Disk> SnapshotStore<D> {
 
     /// Removes received snapshots that the log has not accepted, if they end at or before `index`.
     /// The state machine has already reached `index`, so they will never be needed.
-    pub fn remove_ignored(&self, index: Index) -> Result<(), Error> {
+    pub(crate) fn remove_ignored(&self, index: Index) -> Result<(), Error> {
         let disk = &self.shared.disk;
         let _current = self.current();
         for name in disk.list().context("list", || disk.path(""))? {
@@ -496,7 +496,7 @@ impl<D: Disk> SnapshotReader<D> {
     }
 
     /// The snapshot's metadata and file size.
-    pub fn info(&self) -> &SnapshotInfo {
+    pub(crate) fn info(&self) -> &SnapshotInfo {
         &self.info
     }
 

@@ -20,15 +20,15 @@ pub(super) enum Lie {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
     /// The content that reads return.
-    pub content: Vec<u8>,
+    pub(crate) content: Vec<u8>,
     /// The content that survives any power cut.
-    pub durable: Vec<u8>,
+    pub(crate) durable: Vec<u8>,
     /// The sectors that may differ from the disk, each with all of its versions since the last
     /// sync: any of them may have reached the disk.
     dirty: BTreeMap<u64, Vec<Vec<u8>>>,
     lies: BTreeMap<u64, Lie>,
     /// The number of open handles.
-    pub handles: usize,
+    pub(crate) handles: usize,
 }
 
 /// How much unsynced data survives a power cut.

@@ -8,6 +8,5 @@ pub(in crate::storage) mod rng;
 mod sim_disk;
 
 pub use life::Life;
-pub use model::{Model, command, reopen};
-pub use rng::Rng;
-pub use sim_disk::{Fault, SimDisk, SimFile, SimLock};
+pub use model::{command, reopen};
+pub use sim_disk::{Fault, SimDisk};

@@ -10,19 +10,19 @@ use crate::storage::{
     DataDir, Disk, Error, Identity, OpenedDataDir, Options, Record, SnapshotInfo, SnapshotStore,
 };
 
-pub fn node(id: u64) -> NodeId {
+pub(crate) fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("above 0")
 }
 
-pub fn identity() -> Identity {
+pub(crate) fn identity() -> Identity {
     Identity { cluster_id: 0x00c1_0057_e41d, node_id: node(1) }
 }
 
-pub fn members() -> Configuration {
+pub(crate) fn members() -> Configuration {
     Configuration::of_voters([node(1), node(2), node(3)])
 }
 
-pub fn id(index: u64, term: u64) -> EntryId {
+pub(crate) fn id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
 }
 
@@ -39,7 +39,7 @@ fn attributes(name: &str, client_addr: &str) -> Attributes {
     Attributes { name: name.to_owned(), client_addr: client_addr.to_owned() }
 }
 
-pub fn meta(index: u64, term: u64) -> SnapshotMeta {
+pub(crate) fn meta(index: u64, term: u64) -> SnapshotMeta {
     let config = Configuration {
         learners: [node(9)].into(),
         promoting: [(node(9), Some(node(1)))].into(),
@@ -60,7 +60,7 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
 }
 
 /// Tiny segments, so that a few writes fill one.
-pub fn small() -> Options {
+pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 4096,
         urgent_segment_bytes: 2048,
@@ -137,7 +137,7 @@ impl Model {
     }
 }
 
-pub fn open<D: Disk>(disk: &D, options: Options) -> Result<OpenedDataDir<D>, Error> {
+pub(crate) fn open<D: Disk>(disk: &D, options: Options) -> Result<OpenedDataDir<D>, Error> {
     crate::storage::open(disk, options, identity(), &members())
 }
 
@@ -167,12 +167,12 @@ pub fn reopen<D: Disk>(disk: &D, options: Options) -> Result<(DataDir<D>, Model)
 }
 
 /// Deterministic test content for the snapshot `meta`.
-pub fn snapshot_content(meta: &SnapshotMeta) -> Vec<u8> {
+pub(crate) fn snapshot_content(meta: &SnapshotMeta) -> Vec<u8> {
     let word = meta.last.index.0 * 31 + meta.last.term.0;
     (0..200 + word % 700).flat_map(|at| (word ^ at).to_le_bytes()).collect()
 }
 
-pub fn write_snapshot<D: Disk>(
+pub(crate) fn write_snapshot<D: Disk>(
     store: &SnapshotStore<D>,
     meta: &SnapshotMeta,
 ) -> Result<SnapshotInfo, Error> {

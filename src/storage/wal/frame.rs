@@ -40,25 +40,25 @@ const _: () = assert!(SECTOR_BYTES.is_multiple_of(ALIGN_BYTES) && ALIGN_BYTES ==
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The number of the segment.
-    pub segment: u64,
+    pub(crate) segment: u64,
     /// The offset within the segment.
-    pub offset_bytes: u64,
+    pub(crate) offset_bytes: u64,
     /// The checksum of the previous record group's header.
-    pub previous: u32,
+    pub(crate) previous: u32,
 }
 
 /// The header of a group, decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     /// The checksum of this header. The next record group stores it as `place.previous`.
-    pub link: u32,
-    pub place: Place,
+    pub(crate) link: u32,
+    pub(crate) place: Place,
     /// The offset up to which the segment was durable when this record group was written. All
     /// earlier segments were durable too.
-    pub durable_bytes: u64,
-    pub body_bytes: u32,
-    pub body_crc: u32,
-    pub mask: u32,
+    pub(crate) durable_bytes: u64,
+    pub(crate) body_bytes: u32,
+    pub(crate) body_crc: u32,
+    pub(crate) mask: u32,
 }
 
 /// The result of decoding 64 bytes as a record group header.

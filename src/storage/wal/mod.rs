@@ -64,19 +64,19 @@ pub struct Wal<D: Disk> {
 
 /// The segment that is written to.
 pub(super) struct Active<D: Disk> {
-    pub file: D::File,
-    pub file_bytes: u64,
+    pub(crate) file: D::File,
+    pub(crate) file_bytes: u64,
     /// Where the next group goes.
-    pub place: Place,
+    pub(crate) place: Place,
     /// The offset up to which the segment has been synced.
-    pub durable_bytes: u64,
+    pub(crate) durable_bytes: u64,
     /// The highest synced offset that has been recorded on disk, in the header of a record group.
-    pub marked_bytes: u64,
+    pub(crate) marked_bytes: u64,
     /// The offset at which the records end, not counting later markers that only record a sync.
-    pub content_bytes: u64,
+    pub(crate) content_bytes: u64,
     /// The previous segment, which is sealed (marked as having a successor) after the first sync of
     /// this segment.
-    pub predecessor: Option<Unsealed<D>>,
+    pub(crate) predecessor: Option<Unsealed<D>>,
 }
 
 impl<D: Disk> Active<D> {
@@ -89,32 +89,32 @@ impl<D: Disk> Active<D> {
 /// A segment that is not written to any more.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sealed {
-    pub number: u64,
+    pub(crate) number: u64,
     /// The log's last index at the time when the segment became full.
-    pub last: Index,
-    pub file_bytes: u64,
+    pub(crate) last: Index,
+    pub(crate) file_bytes: u64,
 }
 
 /// The files that will become segments.
 pub(super) struct SpareSegments<D: Disk> {
-    pub ready: Option<SpareSegment<D>>,
+    pub(crate) ready: Option<SpareSegment<D>>,
     /// The file that becomes the next segment if the disk has no room for another.
-    pub reserve: Option<SpareSegment<D>>,
+    pub(crate) reserve: Option<SpareSegment<D>>,
     /// Whether the reserve file, which is kept for a full disk, exists.
-    pub reserve_exists: bool,
+    pub(crate) reserve_exists: bool,
     /// Whether the reserve file, which is kept for a full disk, needs to grow. It stays usable
     /// until a job extends it.
-    pub reserve_is_short: bool,
+    pub(crate) reserve_is_short: bool,
     /// The kind of file that the running [`SpareJob`] creates, if there is such a job.
-    pub awaited: Option<SpareKind>,
+    pub(crate) awaited: Option<SpareKind>,
     /// The file to create first if the next segment and the reserve file are both missing.
-    pub preferred: SpareKind,
+    pub(crate) preferred: SpareKind,
     /// The average size of recent syncs, which decides how the next segment is zeroed.
-    pub recent_syncs: RecentSyncs,
+    pub(crate) recent_syncs: RecentSyncs,
     /// The names of old files that can be zeroed and reused as segments.
-    pub recyclable: Vec<String>,
+    pub(crate) recyclable: Vec<String>,
     /// A counter for file names.
-    pub counter: u64,
+    pub(crate) counter: u64,
 }
 
 /// The file that a [`SpareJob`] creates.
@@ -140,7 +140,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// The start of the log: its snapshot, or the first configuration.
-    pub fn base(&self) -> &SnapshotMeta {
+    pub(crate) fn base(&self) -> &SnapshotMeta {
         &self.state.base
     }
 
@@ -155,7 +155,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// The size of the log after the base snapshot, accurate to about a megabyte.
-    pub fn bytes_since_snapshot(&self) -> u64 {
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
         self.volume.held_bytes()
     }
 
@@ -184,7 +184,7 @@ impl<D: Disk> Wal<D> {
 
     /// Whether entries of `payload_bytes` fit into the active segment, so that appending them
     /// creates no file.
-    pub fn has_room_for(&self, payload_bytes: usize) -> bool {
+    pub(crate) fn has_room_for(&self, payload_bytes: usize) -> bool {
         let room = self.active.room_bytes();
         frame::group_bytes(2 * payload_bytes + HEADER_BYTES) <= room && !self.poisoned
     }
@@ -292,7 +292,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Records that a [`SpareJob`] failed, so that [`spare_job`](Self::spare_job) can retry it.
-    pub fn spare_failed(&mut self) {
+    pub(crate) fn spare_failed(&mut self) {
         // Switch between creating the next segment and creating the reserve file, since the other
         // file may still fit on the disk.
         self.spares.preferred = match self.spares.awaited.take() {
@@ -307,17 +307,17 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Whether a preallocated file is ready to become the next segment.
-    pub fn has_spare(&self) -> bool {
+    pub(crate) fn has_spare(&self) -> bool {
         self.spares.ready.is_some()
     }
 
     /// Whether a preallocated file is ready in which the log can continue when the disk is full.
-    pub fn has_reserve(&self) -> bool {
+    pub(crate) fn has_reserve(&self) -> bool {
         self.spares.reserve.is_some()
     }
 
     /// Removes the files that were kept for reuse.
-    pub fn remove_recyclable(&mut self) -> Result<(), Error> {
+    pub(crate) fn remove_recyclable(&mut self) -> Result<(), Error> {
         if self.spares.recyclable.is_empty() {
             return Ok(());
         }

@@ -51,7 +51,7 @@ impl Options {
     }
 
     /// The maximum length of the file that is reserved for a full disk.
-    pub fn reserve_bytes(&self) -> u64 {
+    pub(crate) fn reserve_bytes(&self) -> u64 {
         RESERVE_URGENT_SEGMENTS * self.urgent_segment_bytes
     }
 

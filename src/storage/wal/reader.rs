@@ -38,7 +38,7 @@ pub enum Record {
 }
 
 /// A reader for a write-ahead log that has been opened and validated, but not yet replayed.
-pub struct WalReader<D: Disk> {
+pub(crate) struct WalReader<D: Disk> {
     disk: D,
     options: Options,
     identity: Identity,
@@ -104,23 +104,23 @@ impl<D: Disk> WalReader<D> {
     }
 
     /// The term, vote and commit index at the end of the log.
-    pub fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         self.state.hard_state
     }
 
     /// The snapshot or first configuration after which the log begins.
-    pub fn base(&self) -> &SnapshotMeta {
+    pub(crate) fn base(&self) -> &SnapshotMeta {
         &self.state.base
     }
 
     /// The last entry.
-    pub fn last(&self) -> EntryId {
+    pub(crate) fn last(&self) -> EntryId {
         self.state.last
     }
 
     /// Passes every record to `visit`, in order. Then prepares the log for appending: discards a
     /// torn write at the end, and makes all replayed data durable.
-    pub fn replay<E: From<Error>>(
+    pub(crate) fn replay<E: From<Error>>(
         self,
         visit: impl FnMut(Record) -> Result<(), E>,
     ) -> Result<Wal<D>, E> {

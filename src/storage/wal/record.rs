@@ -34,17 +34,17 @@ const REJOINED_CONFIG: u16 = u16::MAX - 1;
 /// segments can be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     /// The length of this segment's file.
-    pub segment_bytes: u64,
+    pub(crate) segment_bytes: u64,
     /// The end of the previous segment.
-    pub previous_end_bytes: u64,
+    pub(crate) previous_end_bytes: u64,
     /// The first segment still needed.
-    pub keep_from: u64,
-    pub hard_state: HardState,
-    pub base: SnapshotMeta,
+    pub(crate) keep_from: u64,
+    pub(crate) hard_state: HardState,
+    pub(crate) base: SnapshotMeta,
     /// The last entry of the log.
-    pub last: EntryId,
+    pub(crate) last: EntryId,
 }
 
 /// One record of the log.

@@ -38,9 +38,9 @@ fn seal_of(number: u64) -> [u8; SEAL_BYTES as usize] {
 
 /// A full segment that still lacks its seal, the trailer which records that a next segment exists.
 pub(crate) struct Unsealed<D: Disk> {
-    pub number: u64,
-    pub file: D::File,
-    pub file_bytes: u64,
+    pub(crate) number: u64,
+    pub(crate) file: D::File,
+    pub(crate) file_bytes: u64,
 }
 
 impl<D: Disk> Unsealed<D> {
@@ -91,8 +91,8 @@ fn parse(name: &str, prefix: &str) -> Option<u64> {
 /// A group that passed every check.
 #[derive(Debug)]
 pub(crate) struct Group {
-    pub header: Header,
-    pub records: Vec<LogRecord>,
+    pub(crate) header: Header,
+    pub(crate) records: Vec<LogRecord>,
 }
 
 /// The content of a segment at an offset.

@@ -13,13 +13,13 @@ use super::record::{LogRecord, Start};
 /// The state of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogState {
-    pub hard_state: HardState,
+    pub(crate) hard_state: HardState,
     /// The snapshot or initial configuration after which the log begins.
-    pub base: SnapshotMeta,
+    pub(crate) base: SnapshotMeta,
     /// The last entry.
-    pub last: EntryId,
+    pub(crate) last: EntryId,
     /// The first segment still needed.
-    pub keep_from: u64,
+    pub(crate) keep_from: u64,
 }
 
 impl LogState {
