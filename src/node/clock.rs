@@ -9,7 +9,7 @@ const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Converts real time to ticks.
 #[derive(Debug)]
-pub struct Ticker {
+pub(crate) struct Ticker {
     tick: Duration,
     next: Instant,
     /// At most this many ticks are due at once.
@@ -19,28 +19,28 @@ pub struct Ticker {
 impl Ticker {
     /// Ticks every `tick`. After a pause of the process, at most `burst_max` ticks are due at once:
     /// enough for a leader to notice that it has lost its quorum.
-    pub fn new(tick: Duration, burst_max: u32) -> Self {
+    pub(crate) fn new(tick: Duration, burst_max: u32) -> Self {
         Self { tick, next: Instant::now() + tick, burst_max }
     }
 
     /// How long a tick lasts.
-    pub fn length(&self) -> Duration {
+    pub(crate) fn length(&self) -> Duration {
         self.tick
     }
 
     /// Caps an idle sleep of `ticks` ticks, so that the driver wakes before the watchdog times out.
-    pub fn sleepable(&self, ticks: u32) -> u32 {
+    pub(crate) fn sleepable(&self, ticks: u32) -> u32 {
         let most = WATCHDOG_TIMEOUT.as_nanos() / 2 / self.tick.as_nanos().max(1);
         ticks.min(u32::try_from(most).unwrap_or(u32::MAX))
     }
 
     /// When to wake up after sleeping through `ticks` ticks. With zero, when the next tick is due.
-    pub fn after(&self, ticks: u32) -> Instant {
+    pub(crate) fn after(&self, ticks: u32) -> Instant {
         self.next + self.tick * ticks
     }
 
     /// Consumes the ticks that are due, at most `ticks` of them, and returns their number.
-    pub fn due_of(&mut self, ticks: u32) -> u32 {
+    pub(crate) fn due_of(&mut self, ticks: u32) -> u32 {
         let now = Instant::now();
         let mut due = 0;
         while self.next <= now && due < ticks {
@@ -51,7 +51,7 @@ impl Ticker {
     }
 
     /// How many ticks have become due since the last call.
-    pub fn due(&mut self) -> u32 {
+    pub(crate) fn due(&mut self) -> u32 {
         let ticks = self.due_of(self.burst_max);
         let now = Instant::now();
         // If more than `burst_max` ticks were due, drop the rest.
@@ -88,7 +88,7 @@ impl Watchdog {
     }
 
     /// Whether the driver has completed an iteration within the watchdog timeout.
-    pub fn is_fresh(&self) -> bool {
+    pub(crate) fn is_fresh(&self) -> bool {
         self.silence() < WATCHDOG_TIMEOUT
     }
 
@@ -110,12 +110,12 @@ impl Default for Watchdog {
 }
 
 /// Milliseconds since 1970, by this machine's clock.
-pub fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 /// A seed for the core's random numbers: different at every start and on every member.
-pub fn seed(node_id: u64) -> u64 {
+pub(crate) fn seed(node_id: u64) -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     (since_epoch.as_nanos() as u64) ^ node_id.rotate_left(32) ^ u64::from(std::process::id())
 }

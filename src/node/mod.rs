@@ -18,35 +18,40 @@
 
 pub mod client;
 pub mod clock;
-pub mod driver;
+pub(crate) mod driver;
 pub mod engine;
-pub mod error;
-pub mod event;
+pub(crate) mod error;
+pub(crate) mod event;
 #[cfg(any(test, feature = "sim"))]
 mod for_tests;
 pub mod priority;
 pub mod replay;
 pub(crate) mod replica_lag;
 pub(crate) mod space;
-pub mod status;
+pub(crate) mod status;
 pub mod survey;
 pub mod workers;
 
 #[cfg(test)]
 mod tests;
 
-pub use client::handle::{Handle, Limits, NoStore, SharedStore};
-pub use client::reply::{Applied, ProposalReply, Replies, Reply, ReplyChannels};
+pub use client::handle::{Handle, Limits};
+pub(crate) use client::handle::{NoStore, SharedStore};
+pub(crate) use client::reply::Reply;
+pub use client::reply::{Applied, ProposalReply, Replies, ReplyChannels};
 pub use client::store_gate::StoreGate;
 pub use engine::lessor::{LeaseTime, LessorConfig};
 pub use engine::{Engine, EngineConfig};
 pub use error::RequestError;
-pub use event::{Effect, Event, LeaseRequest, PeerTable, ViewReply};
+pub(crate) use event::ViewReply;
+pub use event::{Effect, Event, LeaseRequest, PeerTable};
 #[cfg(any(test, feature = "sim"))]
-pub use for_tests::TestEnds;
-pub use status::entry_times::{EntryTime, EntryTimes, Interval};
-pub use status::load::{CallSample, LoadHistory, LoadSample};
-pub use status::members::{Member, Members};
-pub use status::timeline::Timeline;
-pub use status::{MatchIndexes, MemberReport, Status, TimelineEvent};
-pub use workers::disk_space::DiskSpace;
+#[cfg(test)]
+pub(crate) use for_tests::TestEnds;
+pub use status::Status;
+pub(crate) use status::entry_times::{EntryTime, EntryTimes, Interval};
+pub(crate) use status::load::{CallSample, LoadHistory, LoadSample};
+pub use status::members::Member;
+pub(crate) use status::members::Members;
+pub(crate) use status::{MatchIndexes, MemberReport, TimelineEvent};
+pub(crate) use workers::disk_space::DiskSpace;

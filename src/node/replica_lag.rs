@@ -14,7 +14,7 @@ use crate::os::sync::MutexExt;
 
 /// How far a replica is behind its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaLag {
+pub(crate) struct ReplicaLag {
     /// The lag in revisions. This is a lower bound, because the measuring member might not know the
     /// newest revision.
     pub(crate) revisions: u64,

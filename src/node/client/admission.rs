@@ -19,7 +19,7 @@ use super::large_writes::{LargeWrites, Turn};
 
 /// Maximum total bytes of admitted commands. It is below the limits of the log writer, the engine
 /// and the send queue to the leader.
-pub const ADMITTED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const ADMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// The total size of queued writes may be this many times the limit on writes in flight. Further
 /// writes are refused.
@@ -27,7 +27,7 @@ const WAITING_FACTOR: usize = 4;
 
 /// Admits commands of this member's clients.
 #[derive(Clone, Debug)]
-pub struct Admission {
+pub(crate) struct Admission {
     bytes_max: usize,
     room: Arc<Semaphore>,
     waiting_room: Arc<Semaphore>,
@@ -38,17 +38,17 @@ pub struct Admission {
 
 /// An admitted command. Dropping this frees its share of the budget.
 #[derive(Debug)]
-pub struct Admitted {
+pub(crate) struct Admitted {
     _permit: OwnedSemaphorePermit,
     _turn: Option<Turn>,
     /// When the request expires, if it had to wait.
-    pub deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Admission {
     /// Creates the admission control. A request that has to wait fails if it has no reply within
     /// `timeout` of its arrival.
-    pub fn new(timeout: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration) -> Self {
         Self::of_bytes(ADMITTED_BYTES_MAX, timeout)
     }
 
@@ -64,7 +64,7 @@ impl Admission {
     }
 
     /// The pacing of large writes.
-    pub fn large_writes(&self) -> &LargeWrites {
+    pub(crate) fn large_writes(&self) -> &LargeWrites {
         &self.large_writes
     }
 
@@ -73,7 +73,7 @@ impl Admission {
     /// # Errors
     ///
     /// [`RequestError::TooManyRequests`] if the queue is full, or the wait times out.
-    pub async fn admit(&self, bytes: usize) -> Result<Admitted, RequestError> {
+    pub(crate) async fn admit(&self, bytes: usize) -> Result<Admitted, RequestError> {
         let permits = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
         // Skip the pacing if the waiting queue is full, so that pacing never makes a write fail.
         let needs_turn = self.large_writes.needs_turn(bytes)

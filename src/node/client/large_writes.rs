@@ -39,7 +39,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Paces a member's large writes. Clones share the state.
 #[derive(Clone, Debug)]
-pub struct LargeWrites(Arc<Turns>);
+pub(crate) struct LargeWrites(Arc<Turns>);
 
 #[derive(Debug)]
 struct Turns {

@@ -12,13 +12,13 @@ use crate::node::event::Event;
 use super::reply::{ProposalReply, ReplyChannels};
 
 /// An encoded command, and the caller that waits for its outcome.
-pub type Waiting = (Bytes, ProposalReply);
+pub(crate) type Waiting = (Bytes, ProposalReply);
 
 /// Maximum number of commands in one event.
 const BATCH_MAX: usize = 128;
 
 /// Forwards commands to the driver until the driver exits or all command senders are dropped.
-pub async fn run(
+pub(crate) async fn run(
     mut commands: mpsc::Receiver<Waiting>,
     driver: mpsc::Sender<Event<ReplyChannels>>,
 ) {

@@ -14,13 +14,16 @@ use crate::telemetry::metrics::DelayMetrics;
 use super::reply::ReplyChannels;
 
 /// A caller that waits for a read index.
-pub type Waiting = oneshot::Sender<Result<(), RequestError>>;
+pub(crate) type Waiting = oneshot::Sender<Result<(), RequestError>>;
 
 /// Maximum number of reads in one event.
 const BATCH_MAX: usize = 128;
 
 /// Passes reads on to the driver until every sender of reads is dropped.
-pub async fn run(reads: mpsc::Receiver<Waiting>, driver: mpsc::Sender<Event<ReplyChannels>>) {
+pub(crate) async fn run(
+    reads: mpsc::Receiver<Waiting>,
+    driver: mpsc::Sender<Event<ReplyChannels>>,
+) {
     run_counting(reads, driver, DelayMetrics::default()).await;
 }
 

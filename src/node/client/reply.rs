@@ -63,7 +63,7 @@ impl Replies for ReplyChannels {
 
 impl Reply<ReplyChannels> {
     /// Sends the error to the caller, if the caller is still waiting.
-    pub fn fail(self, why: RequestError) {
+    pub(crate) fn fail(self, why: RequestError) {
         match self {
             Self::Proposal(reply) => {
                 let _ = reply.send(Err(why));

@@ -14,14 +14,14 @@ use super::reply::{Applied, ProposalReply};
 pub type ReplyBatch<T = ProposalReply> = Vec<(T, Result<Applied, RequestError>)>;
 
 /// Sends the replies until the state machine is gone.
-pub async fn run(mut batches: mpsc::UnboundedReceiver<ReplyBatch>) {
+pub(crate) async fn run(mut batches: mpsc::UnboundedReceiver<ReplyBatch>) {
     while let Some(batch) = batches.recv().await {
         send(batch);
     }
 }
 
 /// Sends the replies of one batch.
-pub fn send(batch: ReplyBatch) {
+pub(crate) fn send(batch: ReplyBatch) {
     for (reply, outcome) in batch {
         // Ignore a send error, because the caller might have stopped waiting.
         let _ = reply.send(outcome);

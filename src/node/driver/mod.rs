@@ -52,7 +52,7 @@ const BURST_MAX: usize = 256;
 const TIMER_MOVES_MAX: u32 = 3;
 
 /// Sends messages to the peers.
-pub trait PeerSender {
+pub(crate) trait PeerSender {
     /// Sends a message, or drops it when the peer is slow or not connected. Never waits.
     fn send(&self, message: Message);
     /// Begins to send a snapshot; the outcome comes as [`Event::SnapshotSent`].
@@ -62,13 +62,13 @@ pub trait PeerSender {
 }
 
 /// The queues of events, all bounded.
-pub struct Inboxes {
+pub(crate) struct Inboxes {
     /// Reports of the log writer, the state machine and the snapshotter.
-    pub completions: mpsc::Receiver<Event<ReplyChannels>>,
+    pub(crate) completions: mpsc::Receiver<Event<ReplyChannels>>,
     /// Received messages, and reports of peers that were reached or lost.
-    pub peers: mpsc::Receiver<Event<ReplyChannels>>,
+    pub(crate) peers: mpsc::Receiver<Event<ReplyChannels>>,
     /// Requests that come through [`Handle`](super::Handle).
-    pub clients: mpsc::Receiver<Event<ReplyChannels>>,
+    pub(crate) clients: mpsc::Receiver<Event<ReplyChannels>>,
 }
 
 /// The queues, in the order in which they are read.
@@ -91,50 +91,50 @@ impl Inboxes {
 
 /// The identity of this member.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// The member's id.
-    pub node_id: NodeId,
+    pub(crate) node_id: NodeId,
     /// The id of the member's cluster.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// The member's name.
-    pub name: Arc<str>,
+    pub(crate) name: Arc<str>,
 }
 
 /// The parts of the event loop, apart from its [`PeerSender`].
-pub struct DriverParts<D: Disk> {
+pub(crate) struct DriverParts<D: Disk> {
     /// The identity of this member.
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     /// The engine that the loop drives.
-    pub engine: Engine<ReplyChannels>,
+    pub(crate) engine: Engine<ReplyChannels>,
     /// The queues from which the loop reads events.
-    pub inboxes: Inboxes,
+    pub(crate) inboxes: Inboxes,
     /// The log writer. The Raft core's flow control bounds its queue.
-    pub persister: persister::WalHandle<D>,
+    pub(crate) persister: persister::WalHandle<D>,
     /// The state machine. The Raft core's flow control bounds its queue.
-    pub applier: applier::ApplierHandle<D>,
+    pub(crate) applier: applier::ApplierHandle<D>,
     /// The source of ticks.
-    pub ticker: Ticker,
+    pub(crate) ticker: Ticker,
     /// Lets other threads detect that the event loop hangs.
-    pub watchdog: Watchdog,
+    pub(crate) watchdog: Watchdog,
     /// The channel on which the event loop publishes the member's status.
-    pub status: watch::Sender<Arc<Status>>,
+    pub(crate) status: watch::Sender<Arc<Status>>,
     /// The metrics that the loop updates.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// The free space on the disk.
-    pub disk_space: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     /// Records leader changes.
-    pub timeline: Timeline,
+    pub(crate) timeline: Timeline,
     /// Records when entries are written and applied.
-    pub entry_times: EntryTimes,
+    pub(crate) entry_times: EntryTimes,
     /// Records small writes, so that large writes can be slowed down in their favour.
-    pub large_writes: LargeWrites,
+    pub(crate) large_writes: LargeWrites,
     /// A leader counts as confirmed while its last contact with a quorum is at most this many ticks
     /// old.
-    pub confirm_ticks: u32,
+    pub(crate) confirm_ticks: u32,
 }
 
 /// The event loop.
-pub struct Driver<S, D: Disk> {
+pub(crate) struct Driver<S, D: Disk> {
     identity: Identity,
     engine: Engine<ReplyChannels>,
     inboxes: Inboxes,
@@ -162,7 +162,7 @@ pub struct Driver<S, D: Disk> {
 
 impl<S: PeerSender, D: Disk> Driver<S, D> {
     /// Creates an event loop that sends its messages through `peer_sender`.
-    pub fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
+    pub(crate) fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
         let DriverParts { identity, engine, inboxes, persister, applier, ticker, .. } = parts;
         let DriverParts { watchdog, status, metrics, disk_space, timeline, .. } = parts;
         let DriverParts { entry_times, large_writes, confirm_ticks, .. } = parts;
@@ -199,7 +199,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 
     /// Runs until every sender of client requests is dropped.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         // Execute the engine's initial effect, which passes the peer table to the transport.
         self.perform();
         let mut timer = DeadlineTimer::new(self.ticker.after(0).into());
@@ -475,6 +475,6 @@ const TICKS_PER_HEARTBEAT: u32 = 10;
 
 /// The tick length: fine enough for the short delay after a lost connection, and coarse enough for
 /// negligible overhead.
-pub fn tick_length(heartbeat_interval: Duration) -> Duration {
+pub(crate) fn tick_length(heartbeat_interval: Duration) -> Duration {
     (heartbeat_interval / TICKS_PER_HEARTBEAT).max(Duration::from_millis(1))
 }

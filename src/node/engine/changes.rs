@@ -32,21 +32,21 @@ impl Request {
 
 /// The membership changes that callers wait for.
 #[derive(Debug)]
-pub struct Changes<T>(Pending<Request, T>);
+pub(crate) struct Changes<T>(Pending<Request, T>);
 
 impl<T> Changes<T> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Pending::default())
     }
 
     /// How many callers wait.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.count()
     }
 
     /// Queues a request to make all membership `changes` in one step. If the queue is full, returns
     /// the reply channel as the error.
-    pub fn add(&mut self, changes: Vec<Change>, reply: T, deadline: Tick) -> Result<(), T> {
+    pub(crate) fn add(&mut self, changes: Vec<Change>, reply: T, deadline: Tick) -> Result<(), T> {
         if self.0.count() >= WAITING_MAX {
             return Err(reply);
         }
@@ -56,7 +56,7 @@ impl<T> Changes<T> {
     }
 
     /// The next change to submit to the leader of `term`, each time under a fresh id.
-    pub fn next_due(
+    pub(crate) fn next_due(
         &mut self,
         now: Tick,
         term: Term,
@@ -71,7 +71,7 @@ impl<T> Changes<T> {
 
     /// Handles the leader's refusal of a change. Returns the outcome, or `None` if the change will
     /// be retried.
-    pub fn refused(
+    pub(crate) fn refused(
         &mut self,
         id: RequestId,
         why: Refusal,
@@ -98,7 +98,7 @@ impl<T> Changes<T> {
     }
 
     /// Completes the request that produced the applied `config`, and returns its reply channel.
-    pub fn applied(&mut self, config: &Configuration) -> Option<T> {
+    pub(crate) fn applied(&mut self, config: &Configuration) -> Option<T> {
         let id = config.request.filter(|_| !config.is_joint())?;
         self.0.take_first(|request| request.is(id))
     }
@@ -106,7 +106,7 @@ impl<T> Changes<T> {
     /// Marks lost changes for resubmission, before the first entry of `term` is applied. `config`
     /// is the configuration at that entry. A change is lost if it was submitted in an earlier term
     /// and is not in progress.
-    pub fn on_new_term(&mut self, term: Term, config: &Configuration) {
+    pub(crate) fn on_new_term(&mut self, term: Term, config: &Configuration) {
         for request in self.0.requests_mut() {
             if let Some((id, submitted_in)) = request.submitted
                 && submitted_in < term
@@ -119,7 +119,7 @@ impl<T> Changes<T> {
 
     /// Removes the requests whose outcome is unknown, because a snapshot with `config` replaced
     /// entries that were not applied here.
-    pub fn take_unknown(&mut self, config: &Configuration) -> Vec<T> {
+    pub(crate) fn take_unknown(&mut self, config: &Configuration) -> Vec<T> {
         let hidden = self
             .0
             .take(|request| request.submitted.is_some_and(|(id, _)| config.request != Some(id)));
@@ -127,7 +127,7 @@ impl<T> Changes<T> {
     }
 
     /// Returns the requests that have expired, with their errors.
-    pub fn expired(&mut self, now: Tick) -> Vec<(T, RequestError)> {
+    pub(crate) fn expired(&mut self, now: Tick) -> Vec<(T, RequestError)> {
         let why = |request: &Request| match (request.submitted, request.postponed) {
             (None, Some(why)) => RequestError::Change(why),
             (Some(_), _) | (None, None) => RequestError::Timeout,

@@ -28,16 +28,16 @@ const SLOW_FACTOR_MAX: u64 = 12;
 
 /// The actions that wait until a batch is durable.
 #[derive(Debug, Default)]
-pub struct AfterSync {
+pub(crate) struct AfterSync {
     /// The received snapshot that has replaced the log, and that the state machine must now load.
-    pub restore: Option<SnapshotMeta>,
+    pub(crate) restore: Option<SnapshotMeta>,
     /// The messages to send.
-    pub messages: Vec<Message>,
+    pub(crate) messages: Vec<Message>,
 }
 
 /// The batches in flight to the disk, in order.
 #[derive(Debug, Default)]
-pub struct InFlightBatches {
+pub(crate) struct InFlightBatches {
     batches: VecDeque<Batch>,
     /// The total size of `batches`.
     bytes: u64,
@@ -59,7 +59,7 @@ struct Batch {
 
 impl InFlightBatches {
     /// Adds a batch that was just handed to the log writer.
-    pub fn push(&mut self, seq: PersistSeq, bytes: u64, after: AfterSync) {
+    pub(crate) fn push(&mut self, seq: PersistSeq, bytes: u64, after: AfterSync) {
         self.bytes += bytes;
         let (bytes_before, since) = (self.bytes, self.now);
         self.batches.push_back(Batch { seq, after, bytes, bytes_before, since });
@@ -67,7 +67,7 @@ impl InFlightBatches {
 
     /// Removes the oldest batch if its sequence number is at most `seq`, the last durable one.
     /// Returns the actions that waited for that batch.
-    pub fn take_durable(&mut self, seq: PersistSeq) -> Option<AfterSync> {
+    pub(crate) fn take_durable(&mut self, seq: PersistSeq) -> Option<AfterSync> {
         if self.batches.front()?.seq > seq {
             return None;
         }
@@ -78,23 +78,23 @@ impl InFlightBatches {
     }
 
     /// Whether no batch is in flight.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
     /// For how many ticks the oldest batch has been in flight.
-    pub fn longest_wait_ticks(&self) -> u64 {
+    pub(crate) fn longest_wait_ticks(&self) -> u64 {
         self.batches.front().map_or(0, |batch| self.now - batch.since)
     }
 
     /// A tick has passed.
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now += 1;
     }
 
     /// Whether the oldest batch has exceeded its stall limit. `small_ticks` is the limit for a
     /// small batch.
-    pub fn is_stalled(&self, small_ticks: u32) -> bool {
+    pub(crate) fn is_stalled(&self, small_ticks: u32) -> bool {
         self.batches.front().is_some_and(|batch| {
             // Add the bytes of the next batches, because they may share this batch's sync.
             let behind = (self.bytes - batch.bytes).min(GROUP_BYTES_MAX as u64);

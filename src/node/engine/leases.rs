@@ -126,7 +126,7 @@ impl<T: Replies> Engine<T> {
     }
 
     /// The number of lease renewals so far.
-    pub fn leases_renewed(&self) -> u64 {
+    pub(crate) fn leases_renewed(&self) -> u64 {
         self.leases.lessor.renewed()
     }
 

@@ -29,13 +29,13 @@ pub mod intake;
 mod laggards;
 mod leadership_transfer;
 mod leases;
-pub mod lessor;
+pub(crate) mod lessor;
 mod membership;
 mod pacer;
 mod participation;
-pub mod pending;
-pub mod pending_proposals;
-pub mod pending_reads;
+pub(crate) mod pending;
+pub(crate) mod pending_proposals;
+pub(crate) mod pending_reads;
 mod proposals;
 mod reads;
 mod rebuild;
@@ -227,7 +227,7 @@ impl<T: Replies> Engine<T> {
     }
 
     /// The shortest and the longest election timeout in force.
-    pub fn election_ticks(&self) -> (u32, u32) {
+    pub(crate) fn election_ticks(&self) -> (u32, u32) {
         (self.raft.election_ticks_min(), self.raft.election_ticks_max())
     }
 

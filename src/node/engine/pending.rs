@@ -5,11 +5,11 @@
 //! by number.
 
 /// A point in time, in ticks since the engine started.
-pub type Tick = u64;
+pub(crate) type Tick = u64;
 
 /// Requests of one kind, oldest first. `R` is the state of each.
 #[derive(Debug)]
-pub struct Pending<R, T>(Vec<Waiting<R, T>>);
+pub(crate) struct Pending<R, T>(Vec<Waiting<R, T>>);
 
 #[derive(Debug)]
 struct Waiting<R, T> {
@@ -26,39 +26,39 @@ impl<R, T> Default for Pending<R, T> {
 
 impl<R, T> Pending<R, T> {
     /// The number of pending requests.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.len()
     }
 
     /// Adds a request, which expires at `deadline`.
-    pub fn add(&mut self, request: R, reply: T, deadline: Tick) {
+    pub(crate) fn add(&mut self, request: R, reply: T, deadline: Tick) {
         self.0.push(Waiting { request, reply, deadline });
     }
 
     /// The state of each request.
-    pub fn requests(&self) -> impl Iterator<Item = &R> {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = &R> {
         self.0.iter().map(|waiting| &waiting.request)
     }
 
     /// The state of each request, mutably.
-    pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut R> {
+    pub(crate) fn requests_mut(&mut self) -> impl Iterator<Item = &mut R> {
         self.0.iter_mut().map(|waiting| &mut waiting.request)
     }
 
     /// Removes the oldest request that satisfies the predicate `done`, and returns its reply
     /// channel.
-    pub fn take_first(&mut self, done: impl Fn(&R) -> bool) -> Option<T> {
+    pub(crate) fn take_first(&mut self, done: impl Fn(&R) -> bool) -> Option<T> {
         let at = self.0.iter().position(|waiting| done(&waiting.request))?;
         Some(self.0.remove(at).reply)
     }
 
     /// Removes and returns all requests that satisfy the predicate `done`.
-    pub fn take(&mut self, done: impl Fn(&R) -> bool) -> Vec<(R, T)> {
+    pub(crate) fn take(&mut self, done: impl Fn(&R) -> bool) -> Vec<(R, T)> {
         self.take_if(|waiting| done(&waiting.request))
     }
 
     /// Removes all requests whose deadline has come.
-    pub fn expired(&mut self, now: Tick) -> Vec<(R, T)> {
+    pub(crate) fn expired(&mut self, now: Tick) -> Vec<(R, T)> {
         self.take_if(|waiting| waiting.deadline <= now)
     }
 

@@ -49,16 +49,16 @@ impl<T> Waiter<T> {
 
 /// Limits on submission.
 #[derive(Clone, Copy, Debug)]
-pub struct SubmitLimits {
+pub(crate) struct SubmitLimits {
     /// Maximum bytes that are submitted and unresolved. One proposal alone may exceed it.
-    pub window_bytes: usize,
+    pub(crate) window_bytes: usize,
     /// Maximum bytes in one message. A single larger proposal is submitted alone.
-    pub message_bytes: usize,
+    pub(crate) message_bytes: usize,
 }
 
 /// The pending proposals: queued (not submitted, or known to have no effect) and submitted.
 #[derive(Debug)]
-pub struct PendingProposals<T> {
+pub(crate) struct PendingProposals<T> {
     origin: NodeId,
     next_sequence: u64,
     /// In order of arrival.
@@ -73,7 +73,12 @@ pub struct PendingProposals<T> {
 
 impl<T> PendingProposals<T> {
     /// An empty table. `first_sequence` exceeds every sequence of this member's earlier runs.
-    pub fn new(origin: NodeId, first_sequence: u64, count_max: usize, bytes_max: usize) -> Self {
+    pub(crate) fn new(
+        origin: NodeId,
+        first_sequence: u64,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Self {
         Self {
             origin,
             next_sequence: first_sequence,
@@ -88,19 +93,19 @@ impl<T> PendingProposals<T> {
     }
 
     /// A fresh id, for a proposal or a read.
-    pub fn fresh_id(&mut self) -> RequestId {
+    pub(crate) fn fresh_id(&mut self) -> RequestId {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         RequestId { origin: self.origin, sequence }
     }
 
     /// The number of pending proposals.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.queued.len() + self.submitted.len()
     }
 
     /// Whether any proposal waits to be submitted.
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
 
@@ -109,7 +114,7 @@ impl<T> PendingProposals<T> {
     /// # Errors
     ///
     /// Returns the reply channel when a bound is reached.
-    pub fn enqueue(&mut self, data: Bytes, reply: T, gives_up: Tick) -> Result<(), T> {
+    pub(crate) fn enqueue(&mut self, data: Bytes, reply: T, gives_up: Tick) -> Result<(), T> {
         if self.count() >= self.count_max || self.bytes + data.len() > self.bytes_max {
             return Err(reply);
         }
@@ -122,7 +127,7 @@ impl<T> PendingProposals<T> {
 
     /// The next queued proposals, in order of arrival, for one message of `term`. Empty if nothing
     /// is queued or the window is full.
-    pub fn submit(&mut self, term: Term, limits: SubmitLimits) -> Vec<Proposal> {
+    pub(crate) fn submit(&mut self, term: Term, limits: SubmitLimits) -> Vec<Proposal> {
         let mut proposals = Vec::new();
         let mut message_bytes = 0;
         while let Some(next) = self.queued.front() {
@@ -161,7 +166,7 @@ impl<T> PendingProposals<T> {
 
     /// Removes the submitted proposal `id` and returns its reply channel. `None` if no caller on
     /// this member waits for it.
-    pub fn resolve(&mut self, id: RequestId) -> Option<T> {
+    pub(crate) fn resolve(&mut self, id: RequestId) -> Option<T> {
         if id.origin != self.origin {
             return None;
         }
@@ -172,7 +177,7 @@ impl<T> PendingProposals<T> {
 
     /// Requeues the refused proposal `id`, which had no effect. Returns false if `id` is not a
     /// submitted proposal.
-    pub fn refused(&mut self, id: RequestId) -> bool {
+    pub(crate) fn refused(&mut self, id: RequestId) -> bool {
         let Some(waiter) = self.withdraw(id.sequence) else { return false };
         self.requeue(waiter);
         true
@@ -180,7 +185,7 @@ impl<T> PendingProposals<T> {
 
     /// Requeues the proposals that were submitted before `term`. Called when the first entry of
     /// `term` is applied: an earlier proposal that is not applied by then never will be.
-    pub fn on_new_term(&mut self, term: Term) {
+    pub(crate) fn on_new_term(&mut self, term: Term) {
         let lost: Vec<u64> = self
             .submitted
             .iter()
@@ -197,7 +202,7 @@ impl<T> PendingProposals<T> {
 
     /// Removes the proposals that were submitted in `term` or earlier. Called when a snapshot
     /// replaces the entries up to `term`, so that their outcome will never be known here.
-    pub fn take_unknown(&mut self, term: Term) -> Vec<T> {
+    pub(crate) fn take_unknown(&mut self, term: Term) -> Vec<T> {
         let (gone, kept) = std::mem::take(&mut self.submitted)
             .into_iter()
             .partition::<BTreeMap<_, _>, _>(|(_, (submitted, _))| *submitted <= term);
@@ -213,21 +218,21 @@ impl<T> PendingProposals<T> {
     }
 
     /// Makes all submitted proposals expire by `deadline`. Called when their leader may be lost.
-    pub fn shorten_deadlines(&mut self, deadline: Tick) {
+    pub(crate) fn shorten_deadlines(&mut self, deadline: Tick) {
         for (_, waiter) in self.submitted.values_mut() {
             waiter.deadline = waiter.deadline.min(deadline);
         }
     }
 
     /// Removes and returns all queued proposals, for when there is no leader.
-    pub fn give_up_queued(&mut self) -> Vec<T> {
+    pub(crate) fn give_up_queued(&mut self) -> Vec<T> {
         let queued = std::mem::take(&mut self.queued);
         self.bytes -= queued.iter().map(|waiter| waiter.data.len()).sum::<usize>();
         queued.into_iter().map(|waiter| waiter.reply).collect()
     }
 
     /// Removes and returns all proposals, for when this member stops applying entries.
-    pub fn give_up(&mut self) -> Vec<T> {
+    pub(crate) fn give_up(&mut self) -> Vec<T> {
         let mut all = self.give_up_queued();
         let submitted = std::mem::take(&mut self.submitted);
         all.extend(submitted.into_values().map(|(_, waiter)| waiter.reply));
@@ -238,7 +243,7 @@ impl<T> PendingProposals<T> {
 
     /// Returns the expired proposals, each with its error. A submitted proposal gets the error
     /// `in_doubt`. A queued proposal is in no log, so it gets the error `without_effect`.
-    pub fn expired(
+    pub(crate) fn expired(
         &mut self,
         now: Tick,
         in_doubt: RequestError,

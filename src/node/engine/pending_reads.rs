@@ -45,7 +45,7 @@ struct Request {
 
 /// The retry schedule of a request without a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Repeats {
+pub(crate) struct Repeats {
     due: Tick,
     wait: Tick,
     wait_max: Tick,
@@ -53,12 +53,12 @@ pub struct Repeats {
 
 impl Repeats {
     /// The schedule for a request sent at `now`. The first retry is due after `wait`.
-    pub fn new(now: Tick, wait: Tick) -> Self {
+    pub(crate) fn new(now: Tick, wait: Tick) -> Self {
         Self { due: now + wait, wait, wait_max: wait * RETRY_GROWTH_MAX }
     }
 
     /// Whether a retry is due now. If so, schedules the next retry with a longer backoff.
-    pub fn due(&mut self, now: Tick) -> bool {
+    pub(crate) fn due(&mut self, now: Tick) -> bool {
         if now < self.due {
             return false;
         }
@@ -70,7 +70,7 @@ impl Repeats {
 
 /// All reads that callers wait for.
 #[derive(Debug)]
-pub struct Reads<T> {
+pub(crate) struct Reads<T> {
     pending: Pending<Stage, T>,
     requests: BTreeMap<RequestId, Request>,
     count_max: usize,
@@ -88,7 +88,7 @@ pub struct Reads<T> {
 impl<T> Reads<T> {
     /// An empty table for at most `count_max` reads. A request is not retried within `timeout_min`,
     /// and overlapping requests are at least `spacing` apart.
-    pub fn new(count_max: usize, timeout_min: Tick, spacing: Tick) -> Self {
+    pub(crate) fn new(count_max: usize, timeout_min: Tick, spacing: Tick) -> Self {
         Self {
             pending: Pending::default(),
             requests: BTreeMap::new(),
@@ -102,7 +102,7 @@ impl<T> Reads<T> {
     }
 
     /// The number of waiting reads plus the number of read index requests in flight.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.pending.count() + self.requests.len()
     }
 
@@ -111,7 +111,7 @@ impl<T> Reads<T> {
     /// # Errors
     ///
     /// Returns the reply channel when the bound is reached.
-    pub fn add(&mut self, reply: T, deadline: Tick) -> Result<(), T> {
+    pub(crate) fn add(&mut self, reply: T, deadline: Tick) -> Result<(), T> {
         if self.pending.count() >= self.count_max {
             return Err(reply);
         }
@@ -120,25 +120,25 @@ impl<T> Reads<T> {
     }
 
     /// Whether a read index should be requested now.
-    pub fn wants_request(&self, now: Tick) -> bool {
+    pub(crate) fn wants_request(&self, now: Tick) -> bool {
         let may = self.requests.is_empty()
             || (self.requests.len() < self.requests_max && now >= self.latest + self.spacing);
         may && self.pending.requests().any(|stage| *stage == Stage::Queued)
     }
 
     /// The retry timeout.
-    pub fn patience(&self) -> Tick {
+    pub(crate) fn patience(&self) -> Tick {
         self.timeout_min.max(RETRY_REPLY_TIMES * self.reply_ticks)
     }
 
     /// Updates the estimated reply time with a reply to a request that was first sent at `sent`.
-    pub fn replied_after(&mut self, sent: Tick, now: Tick) {
+    pub(crate) fn replied_after(&mut self, sent: Tick, now: Tick) {
         let took = now - sent;
         self.reply_ticks = took.max(self.reply_ticks - self.reply_ticks.div_ceil(8));
     }
 
     /// Marks all queued reads as requested under `id`.
-    pub fn requested(&mut self, id: RequestId, now: Tick) {
+    pub(crate) fn requested(&mut self, id: RequestId, now: Tick) {
         self.move_all(|stage| stage == Stage::Queued, Stage::Requested(id));
         self.latest = now;
         let repeats = Repeats::new(now, self.patience());
@@ -147,7 +147,13 @@ impl<T> Reads<T> {
 
     /// Assigns the read index `index` to the reads of request `id` and of all earlier requests.
     /// Returns these reads if `index` is already applied. Otherwise they keep waiting for it.
-    pub fn granted(&mut self, id: RequestId, index: Index, applied: Index, now: Tick) -> Vec<T> {
+    pub(crate) fn granted(
+        &mut self,
+        id: RequestId,
+        index: Index,
+        applied: Index,
+        now: Tick,
+    ) -> Vec<T> {
         let Some(request) = self.requests.remove(&id) else { return Vec::new() };
         self.replied_after(request.sent, now);
         // Drop the earlier requests too: their reads arrived before request `id` was sent, so this
@@ -165,30 +171,30 @@ impl<T> Reads<T> {
     }
 
     /// Records that every entry up to `index` is applied. Returns the reads that can now proceed.
-    pub fn applied(&mut self, index: Index) -> Vec<T> {
+    pub(crate) fn applied(&mut self, index: Index) -> Vec<T> {
         self.take(|stage| matches!(stage, Stage::Until(until) if until <= index))
     }
 
     /// Requeues the reads of the refused request `id`.
-    pub fn refused(&mut self, id: RequestId) {
+    pub(crate) fn refused(&mut self, id: RequestId) {
         self.requests.remove(&id);
         self.move_all(|stage| stage == Stage::Requested(id), Stage::Queued);
     }
 
     /// Removes and returns the reads of the refused request `id`, which will not be retried.
-    pub fn dismiss(&mut self, id: RequestId) -> Vec<T> {
+    pub(crate) fn dismiss(&mut self, id: RequestId) -> Vec<T> {
         self.requests.remove(&id);
         self.take(|stage| stage == Stage::Requested(id))
     }
 
     /// Requeues the reads of all requests in flight. Called when the leader is lost.
-    pub fn requeue(&mut self) {
+    pub(crate) fn requeue(&mut self) {
         self.requests.clear();
         self.move_all(|stage| matches!(stage, Stage::Requested(_)), Stage::Queued);
     }
 
     /// Returns the requests to retry now. Drops the requests for which no caller waits any more.
-    pub fn overdue(&mut self, now: Tick) -> Vec<RequestId> {
+    pub(crate) fn overdue(&mut self, now: Tick) -> Vec<RequestId> {
         let pending = &self.pending;
         let is_awaited = |id| pending.requests().any(|stage| *stage == Stage::Requested(id));
         self.requests.retain(|id, _| is_awaited(*id));
@@ -209,18 +215,18 @@ impl<T> Reads<T> {
 
     /// Removes and returns the reads that have not requested a read index yet. Called when there is
     /// no leader.
-    pub fn give_up_queued(&mut self) -> Vec<T> {
+    pub(crate) fn give_up_queued(&mut self) -> Vec<T> {
         self.take(|stage| stage == Stage::Queued)
     }
 
     /// Removes and returns all reads, for when this member stops applying entries.
-    pub fn give_up(&mut self) -> Vec<T> {
+    pub(crate) fn give_up(&mut self) -> Vec<T> {
         self.requests.clear();
         self.take(|_| true)
     }
 
     /// Returns the reads that have expired.
-    pub fn expired(&mut self, now: Tick) -> Vec<T> {
+    pub(crate) fn expired(&mut self, now: Tick) -> Vec<T> {
         self.pending.expired(now).into_iter().map(|(_, reply)| reply).collect()
     }
 

@@ -14,7 +14,7 @@ use super::Engine;
 
 impl<T: Replies> Engine<T> {
     /// Whether this member lost its disk and has not caught up yet.
-    pub fn is_rebuilding(&self) -> bool {
+    pub(crate) fn is_rebuilding(&self) -> bool {
         self.rebuilding
     }
 

@@ -92,7 +92,7 @@ impl<T: Replies> Engine<T> {
     }
 
     /// The size of the log since the latest snapshot, in bytes.
-    pub fn log_bytes(&self) -> u64 {
+    pub(crate) fn log_bytes(&self) -> u64 {
         self.snapshots.log_bytes
     }
 

@@ -32,14 +32,14 @@ impl<T: Replies> Engine<T> {
     }
 
     /// Whether the disk has been stalled for so long that requests time out.
-    pub fn disk_hung(&self) -> bool {
+    pub(crate) fn disk_hung(&self) -> bool {
         let is_late = self.in_flight.longest_wait_ticks() > u64::from(self.config.request_ticks);
         (is_late && self.disk_stalled()) || self.stalls.has_probe_failed
     }
 
     /// Whether entries have waited for so long that requests time out, although there is a leader.
     /// A member with a hung disk cannot tell: it takes no entries, while the others may commit.
-    pub fn commit_stalled(&self) -> bool {
+    pub(crate) fn commit_stalled(&self) -> bool {
         let is_late = self.stalls.commit_wait_ticks > self.config.request_ticks;
         is_late && self.awaits_commit() && !self.disk_hung()
     }

@@ -28,7 +28,7 @@ impl Default for Priority {
 
 impl Priority {
     /// Whether a voter with this priority requests leadership.
-    pub fn asks(self) -> bool {
+    pub(crate) fn asks(self) -> bool {
         self > Self::default()
     }
 

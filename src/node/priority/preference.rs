@@ -180,7 +180,7 @@ impl Preference {
     /// The number of leadership losses that the next run starts with if this process crashes now.
     /// The crash adds one if the member leads or has requested leadership, because leading may be
     /// what crashes it.
-    pub fn faults_after_crash(&self) -> u32 {
+    pub(crate) fn faults_after_crash(&self) -> u32 {
         let has_asked = matches!(self.state, State::Wanting { requests: 1.. });
         self.faults.saturating_add(u32::from(has_asked || self.led_in.is_some()))
     }

@@ -17,7 +17,7 @@ use super::Replayed;
 impl<D: Disk> Replayed<D> {
     /// The id of the first entry if this member continues as a cluster of one: the next index, in a
     /// new term.
-    pub fn next_alone(&self) -> EntryId {
+    pub(crate) fn next_alone(&self) -> EntryId {
         EntryId { index: self.wal.last().index.next(), term: self.wal.hard_state().term.next() }
     }
 
@@ -29,7 +29,7 @@ impl<D: Disk> Replayed<D> {
     ///
     /// Fails on a disk error, or if the log has a command of a later release. The next start then
     /// has to repeat the call.
-    pub fn continue_alone(
+    pub(crate) fn continue_alone(
         &mut self,
         id: NodeId,
         directory: DirectoryId,

@@ -72,7 +72,7 @@ pub enum Error {
 
 impl<D: Disk> Replayed<D> {
     /// Whether the member is new: it has no vote, no term and no entry.
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         let Restored { hard_state, base, entries, .. } = &self.restored;
         *hard_state == HardState::default() && base.last == EntryId::default() && entries.is_empty()
     }
@@ -97,7 +97,7 @@ impl<D: Disk> Replayed<D> {
     /// # Errors
     ///
     /// Fails if `produce` or the disk fails. The member then stays blank.
-    pub fn begin_with<E: From<storage::Error>>(
+    pub(crate) fn begin_with<E: From<storage::Error>>(
         &mut self,
         produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
     ) -> Result<(), E> {

@@ -20,7 +20,7 @@ use super::log_terms::LogOutline;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// The member's quota parameters. A peer computes the member's quota from these and from the
     /// peer's own, more recent store sizes.
     pub(crate) quota: Option<Quota>,

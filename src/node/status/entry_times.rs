@@ -10,7 +10,7 @@ use crate::os::sync::MutexExt;
 use crate::raft::{Entry, Index, Persist, PersistSeq};
 use crate::telemetry::times::UnixClock;
 
-pub use crate::telemetry::times::{EntryTime, Interval};
+pub(crate) use crate::telemetry::times::{EntryTime, Interval};
 
 /// Maximum number of written batches, and of applied batches, whose times are kept. This covers the
 /// second or two until a trace queries them.
@@ -18,7 +18,7 @@ const BATCHES_MAX: usize = 8192;
 
 /// The times of the latest batches. Clones share them. By default nothing is recorded.
 #[derive(Clone, Debug, Default)]
-pub struct EntryTimes(Option<Arc<Mutex<Recent>>>);
+pub(crate) struct EntryTimes(Option<Arc<Mutex<Recent>>>);
 
 #[derive(Debug, Default)]
 struct Recent {
@@ -28,12 +28,12 @@ struct Recent {
 
 impl EntryTimes {
     /// Creates the record of write and apply times. It records nothing unless `wanted` is set.
-    pub fn new(wanted: bool) -> Self {
+    pub(crate) fn new(wanted: bool) -> Self {
         Self(wanted.then(Arc::default))
     }
 
     /// Records that the write of `batch` begins.
-    pub fn writing(&self, batch: &Persist) {
+    pub(crate) fn writing(&self, batch: &Persist) {
         let Some(mut recent) = self.lock() else { return };
         if let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) {
             recent.writes.begin(batch.seq.0, first.id.index, last.id.index);
@@ -41,14 +41,14 @@ impl EntryTimes {
     }
 
     /// Records that every batch up to `upto` is durable.
-    pub fn written(&self, upto: PersistSeq) {
+    pub(crate) fn written(&self, upto: PersistSeq) {
         if let Some(mut recent) = self.lock() {
             recent.writes.end(upto.0);
         }
     }
 
     /// Records that `entries` are handed to the state machine.
-    pub fn applying<T>(&self, entries: &[(Entry, Option<T>)]) {
+    pub(crate) fn applying<T>(&self, entries: &[(Entry, Option<T>)]) {
         let Some(mut recent) = self.lock() else { return };
         if let (Some((first, _)), Some((last, _))) = (entries.first(), entries.last()) {
             let last = last.id.index;
@@ -57,14 +57,14 @@ impl EntryTimes {
     }
 
     /// Records that every entry up to `upto` is applied.
-    pub fn applied(&self, upto: Index) {
+    pub(crate) fn applied(&self, upto: Index) {
         if let Some(mut recent) = self.lock() {
             recent.applied.end(upto.0);
         }
     }
 
     /// The known times of the entries at `indexes`, in that order.
-    pub fn of(&self, indexes: &[u64]) -> Vec<EntryTime> {
+    pub(crate) fn of(&self, indexes: &[u64]) -> Vec<EntryTime> {
         let Some(recent) = self.lock() else { return Vec::new() };
         let clock = UnixClock::read();
         let time = |index| EntryTime {

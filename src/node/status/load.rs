@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use crate::os::sync::MutexExt;
 
 /// The time between samples.
-pub const SAMPLE_INTERVAL_MS: u64 = 5000;
+pub(crate) const SAMPLE_INTERVAL_MS: u64 = 5000;
 
 /// Samples kept: 15 minutes of them.
 const SAMPLES_MAX: usize = 180;
@@ -20,9 +20,9 @@ pub struct CallSample {
     /// The number of calls.
     pub calls: u64,
     /// The median of the call durations in microseconds; 0 without calls.
-    pub p50_us: u64,
+    pub(crate) p50_us: u64,
     /// The 99th percentile of the call durations in microseconds; 0 without calls.
-    pub p99_us: u64,
+    pub(crate) p99_us: u64,
 }
 
 /// The client load on one member in one interval.
@@ -89,7 +89,7 @@ impl LoadHistory {
     }
 
     /// The time of the latest sample in milliseconds since 1970; 0 if there is none.
-    pub fn latest_ms(&self) -> u64 {
+    pub(crate) fn latest_ms(&self) -> u64 {
         let samples = self.0.locked();
         samples.back().map_or(0, |last| last.load.at_ms)
     }

@@ -34,7 +34,7 @@ const UNKNOWN_MAX: usize = 64;
 
 /// The members with their names and addresses. Clones share one list.
 #[derive(Clone, Debug)]
-pub struct Members {
+pub(crate) struct Members {
     registry: Arc<RwLock<Registry>>,
     changed: watch::Sender<()>,
 }
@@ -49,7 +49,7 @@ struct Registry {
 
 impl Members {
     /// Creates the list with `members`, which count as voters until a configuration is set.
-    pub fn new(members: Vec<Member>) -> Self {
+    pub(crate) fn new(members: Vec<Member>) -> Self {
         let voters = members.iter().map(|member| member.id);
         let configuration = Configuration::of_voters(voters);
         let unknown = BTreeMap::new();
@@ -68,7 +68,7 @@ impl Members {
     }
 
     /// All members, in order of id.
-    pub fn list(&self) -> Vec<Member> {
+    pub(crate) fn list(&self) -> Vec<Member> {
         self.registry.read_locked().members.clone()
     }
 
@@ -87,12 +87,12 @@ impl Members {
     }
 
     /// The configuration in force here.
-    pub fn configuration(&self) -> Configuration {
+    pub(crate) fn configuration(&self) -> Configuration {
         self.registry.read_locked().configuration.clone()
     }
 
     /// Sets the configuration in force. Attributes of members are kept.
-    pub fn set(&self, config: &Configuration) {
+    pub(crate) fn set(&self, config: &Configuration) {
         let mut registry = self.registry.write_locked();
         let mut next = Vec::new();
         for id in config.members() {
@@ -126,7 +126,7 @@ impl Members {
     }
 
     /// Sets the name and the client address that a member gave itself, unless the log has them.
-    pub fn introduce(&self, id: NodeId, name: String, client_addr: String) {
+    pub(crate) fn introduce(&self, id: NodeId, name: String, client_addr: String) {
         let mut registry = self.registry.write_locked();
         if registry.configuration.published(id).is_some() {
             return;

@@ -1,13 +1,13 @@
 //! The status of this member, which feeds health checks, the console and response headers.
 
 pub(crate) mod conditions;
-pub mod entry_times;
+pub(crate) mod entry_times;
 pub(crate) mod leader_changes;
-pub mod load;
-pub mod log_terms;
-pub mod members;
+pub(crate) mod load;
+pub(crate) mod log_terms;
+pub(crate) mod members;
 pub(crate) mod report;
-pub mod timeline;
+pub(crate) mod timeline;
 pub(crate) mod timeouts;
 
 use std::collections::BTreeMap;
@@ -107,15 +107,15 @@ pub struct MemberReport {
     /// The member's current term.
     pub term: Term,
     /// The last index that the member knows to be committed.
-    pub commit_index: Index,
+    pub(crate) commit_index: Index,
     /// The last index that the member has applied.
-    pub applied_index: Index,
+    pub(crate) applied_index: Index,
     /// The time since the member's start; zero if not reported.
     pub uptime: Duration,
     /// The size of the member's log since its latest snapshot, in bytes; 0 if not reported.
     pub log_bytes: u64,
     /// The match index of each follower. Empty unless the member leads.
-    pub match_indexes: MatchIndexes,
+    pub(crate) match_indexes: MatchIndexes,
     /// The revision of the member's store.
     pub revision: i64,
     /// The size of the member's data.
@@ -129,11 +129,11 @@ pub struct MemberReport {
     /// The member leads, as confirmed by a quorum.
     pub leader_confirmed: bool,
     /// The member is stopping.
-    pub shutting_down: bool,
+    pub(crate) shutting_down: bool,
     /// The latest changes of leaders.
     pub events: Vec<TimelineEvent>,
     /// The state of the member's disk, certificates and backups; the default if not reported.
-    pub conditions: conditions::Conditions,
+    pub(crate) conditions: conditions::Conditions,
 }
 
 impl Status {

@@ -41,7 +41,7 @@ enum Line {
 
 /// Logs events of elections.
 #[derive(Debug)]
-pub struct Reporter {
+pub(crate) struct Reporter {
     tick: Duration,
     limit: LogLimit<Line>,
     /// The cause to log with the next change of role or leader.
@@ -58,7 +58,7 @@ pub struct Reporter {
 
 impl Reporter {
     /// The reporter of a member that starts at `now`. `tick` is the length of a tick.
-    pub fn new(tick: Duration, now: Instant, timeline: Timeline) -> Self {
+    pub(crate) fn new(tick: Duration, now: Instant, timeline: Timeline) -> Self {
         timeline.add(Term(0), "starts".to_owned());
         Self {
             tick,
@@ -74,7 +74,7 @@ impl Reporter {
     }
 
     /// Logs the configuration in force, unless only the attributes of members changed.
-    pub fn membership(&mut self, config: &Configuration) {
+    pub(crate) fn membership(&mut self, config: &Configuration) {
         let attributes = BTreeMap::new();
         let config = Configuration { attributes, request: None, ..config.clone() };
         if self.membership.as_ref() == Some(&config) {
@@ -91,7 +91,7 @@ impl Reporter {
     }
 
     /// Logs an event of an election.
-    pub fn notice(&mut self, notice: Notice, now: Instant) {
+    pub(crate) fn notice(&mut self, notice: Notice, now: Instant) {
         match notice {
             Notice::PreVoteStarted { term, cause } => {
                 let cause = cause.as_str();
@@ -174,7 +174,7 @@ impl Reporter {
     }
 
     /// Logs a change of role, term or leader from `before` to `after`.
-    pub fn transition(&mut self, before: SoftState, after: SoftState, now: Instant) {
+    pub(crate) fn transition(&mut self, before: SoftState, after: SoftState, now: Instant) {
         self.role_and_leader(before, after, now);
         // Only a campaign makes a member a candidate in a new term.
         if after.role == Role::Candidate && after.term > before.term {
@@ -222,7 +222,7 @@ impl Reporter {
     }
 
     /// Records that the leader (on a leader: a quorum) was last heard `ticks` ago.
-    pub fn leader_heard(&mut self, ticks: u32, now: Instant) {
+    pub(crate) fn leader_heard(&mut self, ticks: u32, now: Instant) {
         self.leader_contact = now.checked_sub(self.tick * ticks);
     }
 
@@ -235,13 +235,13 @@ impl Reporter {
     }
 
     /// Whether a leader was lost, and no new leader has committed an entry yet.
-    pub fn awaits_commit(&self) -> bool {
+    pub(crate) fn awaits_commit(&self) -> bool {
         self.gap_since.is_some()
     }
 
     /// Records that the first entry of `term` is committed. If this member `leads`, logs and
     /// returns how long writes were unavailable.
-    pub fn committed(&mut self, term: Term, leads: bool, now: Instant) -> Option<Duration> {
+    pub(crate) fn committed(&mut self, term: Term, leads: bool, now: Instant) -> Option<Duration> {
         let gap = now - self.gap_since.take().filter(|_| leads)?;
         let gap_ms = gap.as_millis() as u64;
         self.timeline.add(term, format!("commits; nothing could be written for {gap_ms} ms"));
@@ -272,7 +272,7 @@ impl Reporter {
     }
 
     /// Warns if there has been no leader for too long.
-    pub fn tick(&mut self, term: Term, now: Instant) {
+    pub(crate) fn tick(&mut self, term: Term, now: Instant) {
         let Some(since) = self.leaderless_since else {
             return;
         };

@@ -9,7 +9,7 @@ use crate::telemetry::condition_log::{ConditionLog, Line, REPEAT_INTERVAL};
 
 /// Logs changes of the election timeouts, and remembers what it last logged.
 #[derive(Debug)]
-pub struct TimeoutReport {
+pub(crate) struct TimeoutReport {
     tick: Duration,
     /// The configured minimum election timeout. The first call of `report` sets it, before any
     /// message can have lengthened the timeouts.
@@ -21,14 +21,14 @@ pub struct TimeoutReport {
 
 impl TimeoutReport {
     /// Creates a report that has logged nothing yet. `tick` is the length of a tick.
-    pub fn new(tick: Duration) -> Self {
+    pub(crate) fn new(tick: Duration) -> Self {
         let log = ConditionLog::ending_after(REPEAT_INTERVAL);
         Self { tick, configured_ticks: None, log, logged_ticks: 0 }
     }
 
     /// Logs the current election timeouts if they are news. Returns the minimum timeout in seconds,
     /// for the metrics.
-    pub fn report(&mut self, least_ticks: u32, longest_ticks: u32) -> f64 {
+    pub(crate) fn report(&mut self, least_ticks: u32, longest_ticks: u32) -> f64 {
         let (least, longest) = (self.tick * least_ticks, self.tick * longest_ticks);
         match self.line(least_ticks, Instant::now()) {
             Some(Line::Holds) => warn!(

@@ -14,12 +14,12 @@ use tracing::{info, warn};
 
 /// Free disk space below this counts as low. This much is kept free so that a snapshot can still be
 /// written after keys are deleted.
-pub const FREE_BYTES_MIN: u64 = 8 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// The state of the free space, shared between threads. It counts as sufficient until the first
 /// check.
 #[derive(Clone, Debug, Default)]
-pub struct DiskSpace(Arc<State>);
+pub(crate) struct DiskSpace(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -36,41 +36,41 @@ struct State {
 
 impl DiskSpace {
     /// Whether requests that add data are to be refused.
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.is_low() || self.0.lacks_segment.load(Ordering::Relaxed) || self.log_is_waiting()
     }
 
     /// Whether the system reports little free space.
-    pub fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.0.low.load(Ordering::Relaxed)
     }
 
     /// Whether writes of the log wait for space.
-    pub fn log_is_waiting(&self) -> bool {
+    pub(crate) fn log_is_waiting(&self) -> bool {
         self.0.writes_waiting.load(Ordering::Relaxed)
     }
 
     /// Free bytes at the last check.
-    pub fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.0.free_bytes.load(Ordering::Relaxed)
     }
 
     /// Records the free space. Once low, the space counts as low until it is twice
     /// [`FREE_BYTES_MIN`].
-    pub fn record_free_bytes(&self, free_bytes: u64) {
+    pub(crate) fn record_free_bytes(&self, free_bytes: u64) {
         let least_bytes = if self.is_low() { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
         self.0.free_bytes.store(free_bytes, Ordering::Relaxed);
         self.0.low.store(free_bytes < least_bytes, Ordering::Relaxed);
     }
 
     /// Records whether the log lacks its next segment or its reserve, and whether writes wait.
-    pub fn set_log_state(&self, lacks_segment: bool, writes_waiting: bool) {
+    pub(crate) fn set_log_state(&self, lacks_segment: bool, writes_waiting: bool) {
         self.0.lacks_segment.store(lacks_segment, Ordering::Relaxed);
         self.0.writes_waiting.store(writes_waiting, Ordering::Relaxed);
     }
 
     /// Logs a warning when the space has become short, and a notice when that has ended.
-    pub fn log_changes(&self) {
+    pub(crate) fn log_changes(&self) {
         let short = self.is_short();
         if self.0.logged_short.swap(short, Ordering::Relaxed) == short {
             return;

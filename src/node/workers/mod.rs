@@ -2,7 +2,7 @@
 
 pub mod applier;
 pub(crate) mod committed;
-pub mod disk_space;
+pub(crate) mod disk_space;
 pub mod persister;
 pub mod received;
 pub mod sending;
@@ -11,4 +11,4 @@ pub mod snapshotter;
 pub mod staging;
 #[cfg(test)]
 mod tests;
-pub mod throttle;
+pub(crate) mod throttle;

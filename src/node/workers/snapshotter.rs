@@ -76,25 +76,25 @@ impl<D: Disk> Saving<D> {
 }
 
 /// The inputs of the snapshot writer.
-pub struct Snapshotter<D: Disk> {
+pub(crate) struct Snapshotter<D: Disk> {
     /// The state machine.
-    pub machine: Arc<RwLock<Machine>>,
+    pub(crate) machine: Arc<RwLock<Machine>>,
     /// Where snapshots are kept.
-    pub snapshots: SnapshotStore<D>,
+    pub(crate) snapshots: SnapshotStore<D>,
     /// The log writer, which records a finished snapshot.
-    pub persister: Sender<persister::Job<D>>,
+    pub(crate) persister: Sender<persister::Job<D>>,
     /// The channel for events to the driver.
-    pub done: mpsc::Sender<Event<ReplyChannels>>,
+    pub(crate) done: mpsc::Sender<Event<ReplyChannels>>,
     /// Records the count and the duration of snapshots.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// The client load, by which snapshot writing is throttled.
-    pub demand: Demand,
+    pub(crate) demand: Demand,
 }
 
 impl<D: Disk> Snapshotter<D> {
     /// Runs until the senders of `jobs` are dropped. A failed snapshot is reported but is not
     /// fatal: the log still holds everything, and the disk may have free space again later.
-    pub fn run(self, jobs: &Receiver<Job>) {
+    pub(crate) fn run(self, jobs: &Receiver<Job>) {
         let (mut is_urgent, mut failures) = (false, ConditionLog::default());
         while let Ok(job) = jobs.recv() {
             let (meta, began) = (job.meta.clone(), Instant::now());

@@ -45,7 +45,7 @@ const LEAD_FACTOR: u64 = 4;
 /// Counts client requests and committed bytes, to throttle background work. Clones share the
 /// counts.
 #[derive(Clone, Debug, Default)]
-pub struct Demand(Arc<Counts>);
+pub(crate) struct Demand(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {

@@ -55,7 +55,7 @@ pub type SharedStore = Arc<RwLock<kv::Machine>>;
 /// The store type of a [`Handle`] on the consensus thread: it gives no access. That thread must
 /// never wait for the store's lock, because heartbeats would stop.
 #[derive(Clone, Copy, Debug)]
-pub struct NoStore;
+pub(crate) struct NoStore;
 
 /// The interface through which the modules that serve clients use the node.
 #[derive(Clone)]
@@ -134,7 +134,7 @@ impl Handle {
     /// Makes the handle refuse commands that add data whenever `disk_space` reports too little free
     /// space.
     #[must_use]
-    pub fn with_disk_space(mut self, disk_space: DiskSpace) -> Self {
+    pub(crate) fn with_disk_space(mut self, disk_space: DiskSpace) -> Self {
         self.space.disk = disk_space;
         self
     }
@@ -147,7 +147,7 @@ impl Handle {
 
     /// Sets the record of when the latest entries were written and applied.
     #[must_use]
-    pub fn with_entry_times(self, entry_times: EntryTimes) -> Self {
+    pub(crate) fn with_entry_times(self, entry_times: EntryTimes) -> Self {
         Self { entry_times, ..self }
     }
 
@@ -178,13 +178,16 @@ impl Handle {
 
     /// Routes reads through the [`read_batcher::run`] task that receives from `reads`.
     #[must_use]
-    pub fn with_read_batcher(self, reads: mpsc::Sender<read_batcher::Waiting>) -> Self {
+    pub(crate) fn with_read_batcher(self, reads: mpsc::Sender<read_batcher::Waiting>) -> Self {
         Self { read_batcher: Some(reads), ..self }
     }
 
     /// Routes commands through the [`proposal_batcher`] task that receives from `commands`.
     #[must_use]
-    pub fn with_proposal_batcher(self, commands: mpsc::Sender<proposal_batcher::Waiting>) -> Self {
+    pub(crate) fn with_proposal_batcher(
+        self,
+        commands: mpsc::Sender<proposal_batcher::Waiting>,
+    ) -> Self {
         Self { proposal_batcher: Some(commands), ..self }
     }
 
@@ -246,7 +249,7 @@ impl Handle {
     }
 
     /// See [`Machine::take_hash_check`](kv::Machine::take_hash_check).
-    pub fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
+    pub(crate) fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
         assert_may_lock();
         self.machine.read_locked().take_hash_check()
     }
@@ -338,12 +341,12 @@ impl<S> Handle<S> {
     }
 
     /// Subscribes to revision changes. Replacing the store also counts as a change.
-    pub fn revisions(&self) -> watch::Receiver<i64> {
+    pub(crate) fn revisions(&self) -> watch::Receiver<i64> {
         self.revisions.clone()
     }
 
     /// The free space on the disk.
-    pub fn disk_space(&self) -> &DiskSpace {
+    pub(crate) fn disk_space(&self) -> &DiskSpace {
         &self.space.disk
     }
 
@@ -382,12 +385,12 @@ impl<S> Handle<S> {
     }
 
     /// When the latest entries were written and applied here.
-    pub fn entry_times(&self) -> &EntryTimes {
+    pub(crate) fn entry_times(&self) -> &EntryTimes {
         &self.entry_times
     }
 
     /// The pacing of large writes.
-    pub fn large_writes(&self) -> &LargeWrites {
+    pub(crate) fn large_writes(&self) -> &LargeWrites {
         self.admission.large_writes()
     }
 
@@ -397,7 +400,7 @@ impl<S> Handle<S> {
     }
 
     /// The list behind [`members`](Self::members), for the tasks that update it.
-    pub fn member_registry(&self) -> Members {
+    pub(crate) fn member_registry(&self) -> Members {
         self.members.clone()
     }
 
@@ -407,7 +410,7 @@ impl<S> Handle<S> {
     }
 
     /// The bounds on requests.
-    pub fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> Limits {
         self.limits
     }
 
@@ -457,7 +460,7 @@ impl<S> Handle<S> {
     /// # Errors
     ///
     /// [`RequestError::NotLeader`], [`RequestError::LeaderChanged`], or a timeout.
-    pub async fn lease_times(
+    pub(crate) async fn lease_times(
         &self,
         requests: Vec<LeaseRequest>,
     ) -> Result<Vec<Option<LeaseTime>>, RequestError> {
@@ -471,7 +474,7 @@ impl<S> Handle<S> {
     /// # Errors
     ///
     /// [`RequestError::Stopped`] if it has stopped already.
-    pub async fn begin_stop(&self) -> Result<(), RequestError> {
+    pub(crate) async fn begin_stop(&self) -> Result<(), RequestError> {
         self.requests.send(Event::Stop).await.map_err(|_| RequestError::Stopped)
     }
 
@@ -493,7 +496,7 @@ impl<S> Handle<S> {
     }
 
     /// Notified when a command is refused because the data has reached its quota.
-    pub fn over_quota(&self) -> &Notify {
+    pub(crate) fn over_quota(&self) -> &Notify {
         self.space.refused()
     }
 

@@ -63,14 +63,14 @@ impl LessorConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
     /// The time to live that was granted.
-    pub granted_ttl_s: i64,
+    pub(crate) granted_ttl_s: i64,
     /// The whole seconds that are left.
     pub remaining_s: i64,
 }
 
 /// The outcome of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub(crate) enum Renewal {
     /// The lease was extended.
     Done(LeaseTime),
     /// There is no such lease, or it has expired for good.
@@ -81,11 +81,11 @@ pub enum Renewal {
 
 /// The expiries and checkpoints to propose.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Due {
+pub(crate) struct Due {
     /// These leases have expired.
-    pub expired: Vec<LeaseId>,
+    pub(crate) expired: Vec<LeaseId>,
     /// The leases to checkpoint, with their remaining time.
-    pub checkpoints: Vec<LeaseCheckpoint>,
+    pub(crate) checkpoints: Vec<LeaseCheckpoint>,
 }
 
 #[derive(Debug)]
@@ -165,7 +165,7 @@ impl Lease {
 
 /// Tracks all leases, and decides when each must expire or be checkpointed.
 #[derive(Debug)]
-pub struct Lessor {
+pub(crate) struct Lessor {
     config: LessorConfig,
     leases: BTreeMap<LeaseId, Lease>,
     /// The next tick at which each lease may need an expiry or a checkpoint. Empty unless this
@@ -180,24 +180,24 @@ pub struct Lessor {
 impl Lessor {
     /// Creates the lessor of a member that does not lead yet. `leases` are the leases in its state
     /// machine.
-    pub fn new(config: LessorConfig, leases: impl IntoIterator<Item = LeaseState>) -> Self {
+    pub(crate) fn new(config: LessorConfig, leases: impl IntoIterator<Item = LeaseState>) -> Self {
         let all = leases.into_iter().map(|state| (state.id, Lease::new(state, 0, 0)));
         let leases = all.collect();
         Self { config, leases, queue: BTreeSet::new(), term: None, renewed: 0 }
     }
 
     /// The number of keep-alives so far.
-    pub fn renewed(&self) -> u64 {
+    pub(crate) fn renewed(&self) -> u64 {
         self.renewed
     }
 
     /// The term in which this member leads, if it does.
-    pub fn term(&self) -> Option<Term> {
+    pub(crate) fn term(&self) -> Option<Term> {
         self.term
     }
 
     /// Gives every lease a deadline. Called when this member becomes the leader of `term`.
-    pub fn begin(&mut self, term: Term, now: Tick) {
+    pub(crate) fn begin(&mut self, term: Term, now: Tick) {
         self.end();
         self.term = Some(term);
         let extension = Tick::from(self.config.extension_ticks);
@@ -224,13 +224,13 @@ impl Lessor {
     }
 
     /// Stops expiring leases. Called when this member loses leadership.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.term = None;
         self.queue.clear();
     }
 
     /// Records a lease change that the state machine has applied.
-    pub fn applied(&mut self, change: LeaseChange, now: Tick) {
+    pub(crate) fn applied(&mut self, change: LeaseChange, now: Tick) {
         match change {
             LeaseChange::Granted(state) => {
                 let ttl = self.config.ticks(state.ttl_s.unsigned_abs());
@@ -273,13 +273,13 @@ impl Lessor {
     }
 
     /// The number of ticks until the next lease expiry or checkpoint may be due.
-    pub fn idle_ticks(&self, now: Tick) -> u32 {
+    pub(crate) fn idle_ticks(&self, now: Tick) -> u32 {
         let next = self.queue.first().map_or(Tick::MAX, |(at, _)| *at);
         u32::try_from(next.saturating_sub(now + 1)).unwrap_or(u32::MAX)
     }
 
     /// The expiries and checkpoints that are due now.
-    pub fn due(&mut self, now: Tick) -> Due {
+    pub(crate) fn due(&mut self, now: Tick) -> Due {
         let mut due = Due::default();
         for _ in 0..EXAMINED_MAX {
             let Some((at, id)) = self.queue.first().copied().filter(|(at, _)| *at <= now) else {
@@ -318,7 +318,7 @@ impl Lessor {
     }
 
     /// Renews a lease. The caller must have confirmed this member's leadership with a quorum.
-    pub fn renew(&mut self, id: LeaseId, now: Tick) -> Renewal {
+    pub(crate) fn renew(&mut self, id: LeaseId, now: Tick) -> Renewal {
         let config = self.config;
         let Some(lease) = self.leases.get_mut(&id) else { return Renewal::Missing };
         match lease.stage {
@@ -341,7 +341,7 @@ impl Lessor {
     }
 
     /// The outcome of a keep-alive that had to wait.
-    pub fn settled(&self, id: LeaseId, now: Tick) -> Renewal {
+    pub(crate) fn settled(&self, id: LeaseId, now: Tick) -> Renewal {
         let Some(lease) = self.leases.get(&id) else { return Renewal::Missing };
         match lease.stage {
             Stage::Live => Renewal::Done(lease.time(&self.config, now)),
@@ -351,12 +351,12 @@ impl Lessor {
     }
 
     /// The remaining time of a lease.
-    pub fn time(&self, id: LeaseId, now: Tick) -> Option<LeaseTime> {
+    pub(crate) fn time(&self, id: LeaseId, now: Tick) -> Option<LeaseTime> {
         self.leases.get(&id).map(|lease| lease.time(&self.config, now))
     }
 
     /// Schedules the retry of an expiry that the core refused.
-    pub fn expiry_refused(&mut self, id: LeaseId, now: Tick) {
+    pub(crate) fn expiry_refused(&mut self, id: LeaseId, now: Tick) {
         mark(Mark::ExpiryRefused);
         mutate!(ExpiryForgotten => return);
         let Some(lease) = self.leases.get_mut(&id) else { return };
@@ -368,7 +368,7 @@ impl Lessor {
 
     /// Handles a checkpoint that the core refused. The reset of a checkpoint is retried soon. An
     /// ordinary checkpoint waits for the next interval.
-    pub fn checkpoint_refused(&mut self, id: LeaseId, now: Tick) {
+    pub(crate) fn checkpoint_refused(&mut self, id: LeaseId, now: Tick) {
         let Some(lease) = self.leases.get_mut(&id) else { return };
         if lease.stage == Stage::Restoring(None) {
             lease.stage = Stage::Restoring(Some(now + RETRY_TICKS));

@@ -456,18 +456,18 @@ fn is_quick<T>(entries: &[(Entry, Option<T>)]) -> bool {
 }
 
 /// The channels of the thread.
-pub struct Channels {
+pub(crate) struct Channels {
     /// The jobs for the applier's thread.
-    pub jobs: Receiver<Job<ProposalReply>>,
+    pub(crate) jobs: Receiver<Job<ProposalReply>>,
     /// The snapshot writer.
-    pub snapshotter: Sender<snapshotter::Job>,
+    pub(crate) snapshotter: Sender<snapshotter::Job>,
     /// The channel for events to the driver.
-    pub done: mpsc::Sender<Event<ReplyChannels>>,
+    pub(crate) done: mpsc::Sender<Event<ReplyChannels>>,
     /// The queue to the [`reply_batcher`](crate::node::client::reply_batcher). It needs no bound,
     /// because it holds at most one reply for each pending proposal.
-    pub replies: UnboundedSender<ReplyBatch>,
+    pub(crate) replies: UnboundedSender<ReplyBatch>,
     /// Throttles the thread while an urgent snapshot is written.
-    pub demand: Demand,
+    pub(crate) demand: Demand,
 }
 
 /// Runs until the senders of the jobs or the driver are gone. The next start completes any
@@ -476,7 +476,7 @@ pub struct Channels {
 /// # Errors
 ///
 /// If the state machine cannot follow the log.
-pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
+pub(crate) fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
     let gate = lock(applier).gate.clone();
     let mut reported_bytes = lock(applier).data_bytes();
     while !channels.done.is_closed() {

@@ -54,11 +54,11 @@ pub enum Job<D: Disk> {
 }
 
 /// Maximum number of batches in one sync. Bounds how long the first of them waits for the last.
-pub const GROUP_MAX: usize = 256;
+pub(crate) const GROUP_MAX: usize = 256;
 
 /// No batch is added to a sync beyond this size: a sync of tens of megabytes would delay the next
 /// batch, perhaps a vote, for as long as an election takes.
-pub const GROUP_BYTES_MAX: usize = 4 << 20;
+pub(crate) const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The retry delay after a failed segment preallocation.
 const SPARE_RETRY: Duration = Duration::from_secs(2);
@@ -152,7 +152,7 @@ impl<D: Disk> Persister<D> {
 
     /// Reports to `disk_space` whether the log lacks space.
     #[must_use]
-    pub fn with_disk_space(self, disk_space: DiskSpace) -> Self {
+    pub(crate) fn with_disk_space(self, disk_space: DiskSpace) -> Self {
         Self { disk_space, ..self }
     }
 
@@ -413,15 +413,15 @@ impl<D: Disk> WalHandle<D> {
 }
 
 /// The channels of the thread.
-pub struct Channels<D: Disk> {
+pub(crate) struct Channels<D: Disk> {
     /// The jobs for the log writer's thread.
-    pub jobs: Receiver<Job<D>>,
+    pub(crate) jobs: Receiver<Job<D>>,
     /// The channel for events to the driver.
-    pub done: mpsc::Sender<Event<ReplyChannels>>,
+    pub(crate) done: mpsc::Sender<Event<ReplyChannels>>,
     /// The thread that preallocates segments. It replies with [`Job::Spare`].
-    pub spares: Sender<SpareJob<D>>,
+    pub(crate) spares: Sender<SpareJob<D>>,
     /// Records the sync duration.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 /// Runs until [`Job::End`], or until the driver is gone.
@@ -429,7 +429,7 @@ pub struct Channels<D: Disk> {
 /// # Errors
 ///
 /// Returns at the first disk error.
-pub fn run<D: Disk>(
+pub(crate) fn run<D: Disk>(
     persister: &Mutex<Persister<D>>,
     channels: &Channels<D>,
 ) -> Result<(), storage::Error> {
@@ -483,7 +483,7 @@ fn lock<D: Disk>(persister: &Mutex<Persister<D>>) -> MutexGuard<'_, Persister<D>
 /// Preallocates segments on a dedicated thread, since zeroing one takes longer than an append may
 /// wait. Also checks the free space on the disk, which may take a while. Runs until the log writer
 /// has ended.
-pub fn make_spares<D: Disk>(
+pub(crate) fn make_spares<D: Disk>(
     jobs: &Receiver<SpareJob<D>>,
     back: &Sender<Job<D>>,
     disk: &D,
