@@ -46,7 +46,7 @@ const STOP_NOTICE: Duration = Duration::from_millis(100);
 
 /// A handle for replying to a peer's lease request. If it is dropped unused, the peer retries.
 #[derive(Debug)]
-pub struct LeaseReply {
+pub(crate) struct LeaseReply {
     peer: Arc<Peer>,
     route: wire::Route,
     id: u64,
@@ -78,7 +78,7 @@ impl LeaseReply {
 
     /// Replies with the leases' remaining `times`, which must be in the same order as the leases in
     /// the request.
-    pub fn send(self, times: Vec<wire::LeaseTime>) {
+    pub(crate) fn send(self, times: Vec<wire::LeaseTime>) {
         let answer = wire::LeaseTimesAnswer { id: self.id, times };
         let body = Some(forward_reply::Body::LeaseTimes(answer));
         let frame = wire::ForwardReply { route: Some(self.route), term: 0, body };
@@ -90,7 +90,7 @@ impl LeaseReply {
 
 impl Received {
     /// Passes a message or a lease request to `inbox`, and a lease reply to the waiting caller.
-    pub async fn deliver<I: Inbox>(self, peers: &Peers, peer: &Arc<Peer>, inbox: &I) {
+    pub(crate) async fn deliver<I: Inbox>(self, peers: &Peers, peer: &Arc<Peer>, inbox: &I) {
         match self {
             Self::Message(message) => {
                 peer.count_received(&message);
@@ -118,7 +118,7 @@ impl Received {
 /// [`Transport`](super::Transport), it keeps neither the inbox nor the snapshots alive. Clones
 /// share everything.
 #[derive(Clone, Debug)]
-pub struct PeerCalls(Arc<Peers>);
+pub(crate) struct PeerCalls(Arc<Peers>);
 
 impl PeerCalls {
     pub(super) fn new(peers: Arc<Peers>) -> Self {
@@ -127,7 +127,7 @@ impl PeerCalls {
 
     /// Requests the remaining time of leases from `leader`. Retries while the leader is connected.
     /// A `term` other than 0 confirms to `leader` that this member is still in that term.
-    pub async fn lease_times(
+    pub(crate) async fn lease_times(
         &self,
         term: Term,
         leader: NodeId,
@@ -156,7 +156,7 @@ impl PeerCalls {
 
     /// Fetches the status report of `member`, with the load samples taken after `samples_after_ms`
     /// (Unix time, by that member's clock).
-    pub async fn report(
+    pub(crate) async fn report(
         &self,
         member: NodeId,
         samples_after_ms: u64,
@@ -181,7 +181,7 @@ impl PeerCalls {
     /// # Errors
     ///
     /// The call fails, for example because the member is down.
-    pub async fn entry_times(
+    pub(crate) async fn entry_times(
         &self,
         member: NodeId,
         indexes: Vec<u64>,
@@ -194,7 +194,7 @@ impl PeerCalls {
     }
 
     /// Asks `leader` to transfer its leadership to this member, and waits until it has.
-    pub async fn request_leadership(&self, leader: NodeId) -> Result<(), Status> {
+    pub(crate) async fn request_leadership(&self, leader: NodeId) -> Result<(), Status> {
         self.request_transfer(leader, None).await
     }
 
@@ -238,7 +238,7 @@ impl PeerCalls {
 
     /// Closes the reply streams gracefully, and waits briefly for the close to be sent. This lets
     /// peers distinguish a stop from a crash.
-    pub async fn announce_stop(&self) {
+    pub(crate) async fn announce_stop(&self) {
         for peer in self.counts().iter().filter_map(|counts| self.0.peer(counts.id)) {
             peer.beat_replies.close_any();
         }
@@ -251,7 +251,7 @@ impl PeerCalls {
     }
 
     /// The traffic counters of each peer.
-    pub fn counts(&self) -> Vec<PeerCounts> {
+    pub(crate) fn counts(&self) -> Vec<PeerCounts> {
         self.0.peer_counts()
     }
 

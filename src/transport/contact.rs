@@ -49,7 +49,7 @@ impl Gauges {
 
 /// When the last frames of one peer came, in microseconds since the start. Zero if none came.
 #[derive(Debug, Default)]
-pub struct Contact {
+pub(crate) struct Contact {
     /// When the last frame of any kind arrived.
     frame_us: AtomicU64,
     /// When the last frame other than a ping or a pong arrived.
@@ -75,14 +75,14 @@ impl Contact {
     }
 
     /// Records the arrival of a ping or a pong.
-    pub fn ping_came(&self, now_us: u64) {
+    pub(crate) fn ping_came(&self, now_us: u64) {
         self.frame_us.store(now_us.max(1), Ordering::Relaxed);
         self.unconfirmed_us.store(0, Ordering::Relaxed);
         self.is_one_way.store(false, Ordering::Relaxed);
     }
 
     /// Records the arrival of a frame other than a ping or a pong.
-    pub fn message_came(&self, now_us: u64) {
+    pub(crate) fn message_came(&self, now_us: u64) {
         self.frame_us.store(now_us.max(1), Ordering::Relaxed);
         self.message_us.store(now_us.max(1), Ordering::Relaxed);
     }
@@ -113,13 +113,13 @@ impl Contact {
     }
 
     /// The time since the last frame. None if none came.
-    pub fn age(&self, now_us: u64) -> Option<Duration> {
+    pub(crate) fn age(&self, now_us: u64) -> Option<Duration> {
         age(&self.frame_us, now_us)
     }
 
     /// Whether the last frame is recent enough to consider the peer alive. Frames over a one-way
     /// link do not count.
-    pub fn is_recent(&self, now_us: u64) -> bool {
+    pub(crate) fn is_recent(&self, now_us: u64) -> bool {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
             && !self.is_one_way.load(Ordering::Relaxed)
     }
@@ -140,7 +140,7 @@ impl Contact {
 
     /// Whether the peer has sent a message so recently that no ping is needed to check that it is
     /// alive.
-    pub fn has_recent_message(&self, now_us: u64) -> bool {
+    pub(crate) fn has_recent_message(&self, now_us: u64) -> bool {
         age(&self.message_us, now_us).is_some_and(|age| age <= MESSAGE_AGE_MAX)
     }
 }

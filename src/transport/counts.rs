@@ -7,97 +7,97 @@ use crate::raft::types::NodeId;
 
 /// The transport's event counts since it was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Messages put into a stream.
-    pub sent: u64,
+    pub(crate) sent: u64,
     /// Messages delivered to the inbox.
-    pub received: u64,
+    pub(crate) received: u64,
     /// Messages dropped because there was no connection.
-    pub unreachable: u64,
+    pub(crate) unreachable: u64,
     /// Messages dropped because a queue was full.
-    pub overflowed: u64,
+    pub(crate) overflowed: u64,
     /// Messages dropped because they were larger than a frame may be.
-    pub oversized: u64,
+    pub(crate) oversized: u64,
     /// Streams and calls refused or closed because of an invalid frame.
-    pub refused: u64,
+    pub(crate) refused: u64,
     /// Attempts to connect.
-    pub dials: u64,
+    pub(crate) dials: u64,
     /// Attempts to connect that failed.
-    pub dials_failed: u64,
+    pub(crate) dials_failed: u64,
     /// Peer losses reported.
-    pub peers_lost: u64,
+    pub(crate) peers_lost: u64,
     /// Snapshots sent, and stored by the peer.
-    pub snapshots_sent: u64,
+    pub(crate) snapshots_sent: u64,
     /// Snapshots that did not reach their peer completely.
-    pub snapshots_failed: u64,
+    pub(crate) snapshots_failed: u64,
     /// Snapshots received from a peer and stored.
-    pub snapshots_received: u64,
+    pub(crate) snapshots_received: u64,
 }
 
 /// The connection state of one peer, and its traffic counts since it was added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerCounts {
+pub(crate) struct PeerCounts {
     /// The peer.
-    pub id: NodeId,
+    pub(crate) id: NodeId,
     /// Whether this member's control connection to the peer is open.
-    pub connected: bool,
+    pub(crate) connected: bool,
     /// Whether a control connection is open in either direction, and a frame arrived recently.
-    pub reached: bool,
+    pub(crate) reached: bool,
     /// The time since the peer's last frame. `None` if no frame has arrived yet.
-    pub last_contact: Option<Duration>,
+    pub(crate) last_contact: Option<Duration>,
     /// The estimated size of the messages put into a stream: their content plus a fixed overhead.
-    pub sent_bytes: u64,
+    pub(crate) sent_bytes: u64,
     /// Bytes of the messages received from the peer, counted like `sent_bytes`.
-    pub received_bytes: u64,
+    pub(crate) received_bytes: u64,
     /// Messages dropped because no stream was open or its queue was full.
-    pub send_failures: u64,
+    pub(crate) send_failures: u64,
     /// How many times this peer was reported as lost.
-    pub losses: u64,
+    pub(crate) losses: u64,
 }
 
 /// A count that only grows.
 #[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
     /// Adds one.
-    pub fn add(&self) {
+    pub(crate) fn add(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Adds `count`.
-    pub fn add_many(&self, count: u64) {
+    pub(crate) fn add_many(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
     /// The count so far.
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// Counts of events since the start. [`Counts`] says what each means.
 #[derive(Debug, Default)]
-pub struct Counters {
-    pub sent: Counter,
-    pub received: Counter,
-    pub unreachable: Counter,
-    pub overflowed: Counter,
-    pub oversized: Counter,
-    pub refused: Counter,
-    pub dials: Counter,
-    pub dials_failed: Counter,
-    pub peers_lost: Counter,
-    pub snapshots_sent: Counter,
-    pub snapshots_failed: Counter,
-    pub snapshots_received: Counter,
+pub(crate) struct Counters {
+    pub(crate) sent: Counter,
+    pub(crate) received: Counter,
+    pub(crate) unreachable: Counter,
+    pub(crate) overflowed: Counter,
+    pub(crate) oversized: Counter,
+    pub(crate) refused: Counter,
+    pub(crate) dials: Counter,
+    pub(crate) dials_failed: Counter,
+    pub(crate) peers_lost: Counter,
+    pub(crate) snapshots_sent: Counter,
+    pub(crate) snapshots_failed: Counter,
+    pub(crate) snapshots_received: Counter,
     /// The bytes received so far of the incoming snapshot.
-    pub snapshot_bytes: AtomicU64,
+    pub(crate) snapshot_bytes: AtomicU64,
 }
 
 impl Counters {
     /// The counts so far.
-    pub fn read(&self) -> Counts {
+    pub(crate) fn read(&self) -> Counts {
         Counts {
             sent: self.sent.get(),
             received: self.received.get(),

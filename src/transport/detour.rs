@@ -14,7 +14,7 @@ use crate::raft::types::Term;
 const LEASES_MAX: usize = 4096;
 
 /// Wraps `frame` in an `AppendRequest`. `None` for a snapshot, which needs its own connection.
-pub fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
+pub(crate) fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
     match frame {
         Frame::Append(frame) | Frame::Heartbeat(frame) => Some(frame),
         other => {
@@ -25,7 +25,7 @@ pub fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
 }
 
 /// Wraps `frame` in an `AppendReply`. `None` for a snapshot, which needs its own connection.
-pub fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
+pub(crate) fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
     match frame {
         Frame::AppendReply(frame) | Frame::HeartbeatReply(frame) => Some(frame),
         other => {
@@ -36,7 +36,7 @@ pub fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
 }
 
 /// Wraps `frame` in a `ForwardRequest`. `None` for a snapshot, which needs its own connection.
-pub fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
+pub(crate) fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
     match frame {
         Frame::Forward(frame) => Some(frame),
         other => {
@@ -47,7 +47,7 @@ pub fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
 }
 
 /// Wraps `frame` in a `ForwardReply`. `None` for a snapshot, which needs its own connection.
-pub fn on_forward_replies(frame: Frame) -> Option<wire::ForwardReply> {
+pub(crate) fn on_forward_replies(frame: Frame) -> Option<wire::ForwardReply> {
     match frame {
         Frame::ForwardReply(frame) => Some(frame),
         other => {
@@ -75,7 +75,7 @@ fn detour(frame: Frame) -> Option<wire::Detour> {
 
 /// The content of a frame that a peer sent.
 #[derive(Debug)]
-pub enum Received {
+pub(crate) enum Received {
     /// A message of Raft.
     Message(Message),
     /// A lease request, and its sender's term.
@@ -85,7 +85,7 @@ pub enum Received {
 }
 
 /// A frame that a stream carries.
-pub trait Streamed: Send + 'static {
+pub(crate) trait Streamed: Send + 'static {
     /// Decodes the frame's content. If the frame only wraps a frame of another stream (a detour),
     /// decodes that inner frame.
     fn read(self, decoder: &Decoder) -> Result<Received, Error>;

@@ -63,7 +63,7 @@ fn endpoint(config: &Config, addr: &str) -> Result<Endpoint, String> {
 }
 
 /// Describes a status in one line, including the underlying cause.
-pub fn explain(status: &Status) -> String {
+pub(crate) fn explain(status: &Status) -> String {
     let (code, message) = (status.code(), status.message());
     match std::error::Error::source(status) {
         None => format!("{code:?}: {message}"),

@@ -50,7 +50,7 @@ pub enum Call {
 }
 
 /// The size of `message` in a queue, in bytes.
-pub fn size_bytes(message: &Message) -> usize {
+pub(crate) fn size_bytes(message: &Message) -> usize {
     let content = match &message.body {
         Body::Append { entries, .. } => entries.iter().map(Entry::size_bytes).sum(),
         Body::Propose { proposals } => {
@@ -239,25 +239,25 @@ pub fn route(cluster: u64, from: NodeId, to: NodeId) -> wire::Route {
 }
 
 /// The first frame of an `AppendEntries` stream.
-pub fn append_hello(route: wire::Route, lane: Lane) -> wire::AppendRequest {
+pub(crate) fn append_hello(route: wire::Route, lane: Lane) -> wire::AppendRequest {
     let body = Some(wire::append_request::Body::Hello(hello(lane)));
     wire::AppendRequest { route: Some(route), term: 0, body }
 }
 
 /// The first frame of a `Forward` stream.
-pub fn forward_hello(route: wire::Route) -> wire::ForwardRequest {
+pub(crate) fn forward_hello(route: wire::Route) -> wire::ForwardRequest {
     let body = Some(wire::forward_request::Body::Hello(hello(Lane::Control)));
     wire::ForwardRequest { route: Some(route), term: 0, body }
 }
 
 /// A frame that the peer answers at once, to measure the round-trip time.
-pub fn ping(number: u64) -> wire::AppendRequest {
+pub(crate) fn ping(number: u64) -> wire::AppendRequest {
     let body = Some(wire::append_request::Body::Ping(number));
     wire::AppendRequest { body, ..Default::default() }
 }
 
 /// The answer to a ping.
-pub fn pong(number: u64) -> wire::AppendReply {
+pub(crate) fn pong(number: u64) -> wire::AppendReply {
     let body = Some(wire::append_reply::Body::Pong(number));
     wire::AppendReply { body, ..Default::default() }
 }
@@ -271,7 +271,7 @@ fn hello(lane: Lane) -> wire::Hello {
 }
 
 /// Adds the attributes of this member to the first frame of a stream.
-pub fn introduced(
+pub(crate) fn introduced(
     mut frame: wire::AppendRequest,
     introduction: &Introduction,
 ) -> wire::AppendRequest {

@@ -29,21 +29,21 @@ type OnRequest = fn(Request<Body>) -> Request<Body>;
 type OnResponse = fn(Response<Body>) -> Response<Body>;
 
 /// The peer port's service `S`, wrapped so that large request messages are split.
-pub type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
+pub(crate) type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
 
 /// An outgoing peer connection, wrapped so that large response messages are split.
-pub type PeerChannel = MapResponse<Channel, OnResponse>;
+pub(crate) type PeerChannel = MapResponse<Channel, OnResponse>;
 
 /// Wraps `server` so that tonic reads the length prefix of a large request before its payload. This
 /// avoids a copy.
-pub fn to_server<S>(server: S) -> PeerServer<S> {
+pub(crate) fn to_server<S>(server: S) -> PeerServer<S> {
     let on_request: OnRequest = |request| request.map(head_first);
     MapRequestLayer::new(on_request).named_layer(server)
 }
 
 /// Wraps `channel` so that tonic reads the length prefix of a large response before its payload.
 /// This avoids a copy. Responses can be large, because they may carry forwarded proposals.
-pub fn from_channel(channel: Channel) -> PeerChannel {
+pub(crate) fn from_channel(channel: Channel) -> PeerChannel {
     let on_response: OnResponse = |response| response.map(head_first);
     MapResponse::new(channel, on_response)
 }

@@ -21,7 +21,7 @@ const CONNECTIONS_PERIOD: Duration = Duration::from_secs(10);
 
 /// A kind of log line about the connections to a peer. Each kind has its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Line {
+pub(crate) enum Line {
     /// This member connected to the peer.
     Connected,
     /// The peer connected to this member.
@@ -40,14 +40,14 @@ pub enum Line {
 
 /// The rate limits for the transport's log lines.
 #[derive(Debug)]
-pub struct Log {
+pub(crate) struct Log {
     /// Limits the lines about refused frames, per sender and reason.
     refusals: Mutex<LogLimit<(Option<IpAddr>, String)>>,
     connections: Mutex<LogLimit<(NodeId, Line)>>,
 }
 
 impl Log {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             refusals: Mutex::new(LogLimit::new(1, REFUSALS_PERIOD)),
             connections: Mutex::new(LogLimit::new(CONNECTIONS_BURST, CONNECTIONS_PERIOD)),
@@ -55,13 +55,13 @@ impl Log {
     }
 
     /// Whether to log `line` about `peer` now.
-    pub fn admits(&self, peer: NodeId, line: Line) -> bool {
+    pub(crate) fn admits(&self, peer: NodeId, line: Line) -> bool {
         let mut limit = self.connections.locked();
         limit.admit((peer, line), Instant::now()).is_some()
     }
 
     /// Logs that a frame of `sender` was refused, unless that was logged recently.
-    pub fn refused(&self, sender: Option<SocketAddr>, error: &Error) {
+    pub(crate) fn refused(&self, sender: Option<SocketAddr>, error: &Error) {
         let why = error.to_string();
         let key = (sender.map(|sender| sender.ip()), why.clone());
         let mut limit = self.refusals.locked();
@@ -77,20 +77,20 @@ impl Log {
 }
 
 /// A hint for operators whose members do not agree on the id of their cluster.
-pub const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the ids in \
+pub(crate) const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the ids in \
     RAFT_PEERS and, after a restore, the backup file and the revision bump. Compare these on both \
     members. If a member was first started with a wrong value, correct the value, and move the \
     contents of that member's data directory away";
 
 /// A hint for when a peer cannot be dialled, although calls with its id arrive.
-pub const ADDRESS_HINT: &str = "calls from this peer are refused until this member has connected \
+pub(crate) const ADDRESS_HINT: &str = "calls from this peer are refused until this member has connected \
     to it: check the peer's RAFT_PEER_ADVERTISE, whether its RAFT_PEER_LISTEN covers that address, \
     and whether this member can dial it";
 
 /// A hint for when nothing listens at a peer's address.
-pub const LISTEN_HINT: &str = "if the peer is running, check its RAFT_PEER_LISTEN: it must listen \
+pub(crate) const LISTEN_HINT: &str = "if the peer is running, check its RAFT_PEER_LISTEN: it must listen \
     on the dialled port, and on an interface that this member can reach (0.0.0.0 means all)";
 
 /// A hint for when this member can dial a peer, but the peer cannot dial this member.
-pub const OWN_ADDRESS_HINT: &str =
+pub(crate) const OWN_ADDRESS_HINT: &str =
     "check that this member's RAFT_PEER_LISTEN covers the host and the port that its peers dial";

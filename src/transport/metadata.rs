@@ -27,7 +27,7 @@ use crate::proto::DIRECTORY_ID_KEY as DIRECTORY_ID;
 use crate::raft::types::{DirectoryId, NodeId};
 
 use super::Config;
-pub use crate::raft::peer_claim::PeerRejection;
+pub(crate) use crate::raft::peer_claim::PeerRejection;
 
 // `instance` is the protocol's name for a directory id, in all releases.
 const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
@@ -39,7 +39,7 @@ const UNREACHED: &str = "raft-unreached";
 const MET_MAX: usize = 8;
 
 /// Builds a request with this member's credentials. Send it only to a member's address.
-pub fn signed<T>(message: T, config: &Config) -> Request<T> {
+pub(crate) fn signed<T>(message: T, config: &Config) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
     add_directory_id(metadata, DIRECTORY_ID, config.directory_id);
@@ -56,7 +56,7 @@ pub(crate) fn add_sender_directory(metadata: &mut MetadataMap, directory: Option
 }
 
 /// Adds `known` to a call: the data directory id that this member has recorded for the receiver.
-pub fn add_receiver_directory(metadata: &mut MetadataMap, known: Option<DirectoryId>) {
+pub(crate) fn add_receiver_directory(metadata: &mut MetadataMap, known: Option<DirectoryId>) {
     add_directory_id(metadata, RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
 }
 
@@ -84,17 +84,17 @@ pub(super) fn met_directories(
     met.collect::<BTreeMap<_, _>>().into_iter()
 }
 
-pub fn add_unreached(metadata: &mut MetadataMap) {
+pub(crate) fn add_unreached(metadata: &mut MetadataMap) {
     metadata.insert(UNREACHED, MetadataValue::from_static("1"));
 }
 
 /// Whether the sender of a call says that no peer has dialled it yet.
-pub fn is_unreached(metadata: &MetadataMap) -> bool {
+pub(crate) fn is_unreached(metadata: &MetadataMap) -> bool {
     metadata.contains_key(UNREACHED)
 }
 
 /// Whether the sender of a call knows this member's data directory.
-pub fn knows_our_directory(metadata: &MetadataMap, config: &Config) -> bool {
+pub(crate) fn knows_our_directory(metadata: &MetadataMap, config: &Config) -> bool {
     read_directory_id(metadata, RECEIVER_DIRECTORY_ID) == Some(DirectoryId(config.directory_id))
 }
 
@@ -105,7 +105,7 @@ pub(super) fn expects_another_directory(metadata: &MetadataMap, config: &Config)
 
 /// Builds a response with this member's metadata. Send it only to a proven member, because the
 /// directory id is a credential.
-pub fn answered<T>(message: T, config: &Config) -> Response<T> {
+pub(crate) fn answered<T>(message: T, config: &Config) -> Response<T> {
     let mut response = Response::new(message);
     let metadata = response.metadata_mut();
     add_directory_id(metadata, DIRECTORY_ID, config.directory_id);
@@ -122,7 +122,7 @@ fn add_directory_id(metadata: &mut MetadataMap, key: &'static str, id: u64) {
 }
 
 /// The directory id of the sender, if it is there.
-pub fn directory_id(metadata: &MetadataMap) -> Option<DirectoryId> {
+pub(crate) fn directory_id(metadata: &MetadataMap) -> Option<DirectoryId> {
     read_directory_id(metadata, DIRECTORY_ID)
 }
 
@@ -131,7 +131,7 @@ fn read_directory_id(metadata: &MetadataMap, key: &str) -> Option<DirectoryId> {
 }
 
 /// A status that rejects the caller permanently.
-pub fn rejection_status(why: PeerRejection, text: String) -> Status {
+pub(crate) fn rejection_status(why: PeerRejection, text: String) -> Status {
     let word = match why {
         PeerRejection::Removed => "removed",
         PeerRejection::OtherDirectory => "other-instance",
@@ -144,7 +144,7 @@ pub fn rejection_status(why: PeerRejection, text: String) -> Status {
 }
 
 /// The reason, if `status` rejects this member permanently.
-pub fn rejected(status: &Status) -> Option<PeerRejection> {
+pub(crate) fn rejected(status: &Status) -> Option<PeerRejection> {
     match status.metadata().get(REJECTED)?.to_str().ok()? {
         "removed" => Some(PeerRejection::Removed),
         "other-instance" => Some(PeerRejection::OtherDirectory),

@@ -113,24 +113,24 @@ use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, EntryId, Index, NodeId, SnapshotMeta, Term};
 
 pub use crate::net::address_token::{AddressToken, TokenHash};
-pub use calls::{LeaseReply, PeerCalls};
-pub use counts::{Counts, PeerCounts};
+pub(crate) use calls::{LeaseReply, PeerCalls};
+pub(crate) use counts::{Counts, PeerCounts};
 use large_messages::PeerServer;
-pub use metadata::PeerRejection;
+pub(crate) use metadata::PeerRejection;
 pub(crate) use metadata::add_sender_directory;
 use peer::Peer;
 pub(crate) use peer_client::{CallTimeouts, Callee, PeerClient};
 use peers::Peers;
-pub use queue::Bounds;
-pub use secret::{PeerSecret, guard};
-pub use server::Service;
+pub(crate) use queue::Bounds;
+pub(crate) use secret::{PeerSecret, guard};
+pub(crate) use server::Service;
 pub(crate) use tunnel::Drain;
 use tunnel::TunnelService;
 
 /// Encoder and decoder, for tests with arbitrary bytes.
 #[cfg(feature = "sim")]
 pub mod bare {
-    pub use super::decode::{Decoder, Error, ITEMS_MAX, snapshot};
+    pub use super::decode::{Decoder, snapshot};
     pub use super::encode::{Call, Frame, encode, route, snapshot_header};
 }
 
@@ -166,7 +166,7 @@ fn scaled_timeout(election_timeout: Duration) -> Duration {
 
 /// An event that the transport delivers to the [`Inbox`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// A message from a peer. [`Body::InstallSnapshot`] comes after the content of the snapshot is
     /// stored.
     Message(Message),
@@ -208,21 +208,21 @@ pub enum Delivery {
 
 /// The attributes that a member publishes for operators and clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Introduction {
+pub(crate) struct Introduction {
     /// The name of the member.
-    pub name: String,
+    pub(crate) name: String,
     /// The address for clients, `host:port`.
-    pub client_addr: String,
+    pub(crate) client_addr: String,
 }
 
 impl Introduction {
     /// The maximum length of the name and of the address. An introduction that exceeds it is
     /// ignored.
-    pub const BYTES_MAX: usize = 512;
+    pub(crate) const BYTES_MAX: usize = 512;
 }
 
 /// Receives the transport's events, and verifies the identity of peers.
-pub trait Inbox: Clone + Send + Sync + 'static {
+pub(crate) trait Inbox: Clone + Send + Sync + 'static {
     /// Receives an event. It waits while the queue is full, which slows the peer down.
     fn deliver(&self, delivery: Delivery) -> impl Future<Output = ()> + Send;
 
@@ -250,7 +250,7 @@ pub trait Inbox: Clone + Send + Sync + 'static {
 }
 
 /// The snapshots of this member. The implementation must not block the event loop.
-pub trait Snapshots: Clone + Send + Sync + 'static {
+pub(crate) trait Snapshots: Clone + Send + Sync + 'static {
     /// Reads a snapshot.
     type Source: SnapshotSource;
     /// Writes a snapshot.
@@ -267,13 +267,13 @@ pub trait Snapshots: Clone + Send + Sync + 'static {
 }
 
 /// Reads the content of a snapshot in order.
-pub trait SnapshotSource: Send + 'static {
+pub(crate) trait SnapshotSource: Send + 'static {
     /// The next piece: at most `bytes_max` bytes, and never empty. `None` after the last one.
     fn next(&mut self, bytes_max: usize) -> impl Future<Output = io::Result<Option<Bytes>>> + Send;
 }
 
 /// Writes the content of a snapshot in order.
-pub trait SnapshotSink: Send + 'static {
+pub(crate) trait SnapshotSink: Send + 'static {
     /// Appends a piece.
     fn write(&mut self, piece: Bytes) -> impl Future<Output = io::Result<()>> + Send;
     /// Makes the snapshot durable.
@@ -281,72 +281,72 @@ pub trait SnapshotSink: Send + 'static {
 }
 
 /// The future that a transport task runs.
-pub type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Starts a task with this name. Tasks of the transport do not panic, unless there is a bug.
-pub type Spawn = Arc<dyn Fn(&'static str, Work) -> AbortHandle + Send + Sync>;
+pub(crate) type Spawn = Arc<dyn Fn(&'static str, Work) -> AbortHandle + Send + Sync>;
 
 /// The settings of the transport.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub(crate) struct Config {
     /// The id of the cluster. Frames of other clusters are refused.
-    pub cluster: u64,
+    pub(crate) cluster: u64,
     /// The ids of the clusters that this member belonged to before it was forced to form a new
     /// cluster. Callers from those clusters are rejected with [`PeerRejection::ClusterLeft`].
-    pub left_clusters: Vec<u64>,
+    pub(crate) left_clusters: Vec<u64>,
     /// The id that this cluster would have had if it had started empty. A cluster that started with
     /// data has a different id, and rejects callers that use this one with
     /// [`PeerRejection::ClusterHasData`]. Such a caller has an empty directory, or belongs to
     /// another cluster.
-    pub id_without_data: u64,
+    pub(crate) id_without_data: u64,
     /// The id of this member.
-    pub me: NodeId,
+    pub(crate) me: NodeId,
     /// The id of this member's data directory. Zero means that there is none, and is not sent.
-    pub directory_id: u64,
+    pub(crate) directory_id: u64,
     /// The token by which this member proves, on first contact, that it owns its peer address.
-    pub address_token: AddressToken,
+    pub(crate) address_token: AddressToken,
     /// The attributes of this member.
-    pub introduction: Introduction,
+    pub(crate) introduction: Introduction,
     /// How peers are reached.
-    pub dialer: Dialer,
+    pub(crate) dialer: Dialer,
     /// The secret that all members share, if they have one.
-    pub secret: Option<PeerSecret>,
+    pub(crate) secret: Option<PeerSecret>,
     /// The limits of the queue of a control stream.
-    pub control: Bounds,
+    pub(crate) control: Bounds,
     /// The queue limits for streams that carry log entries or forwarded requests. They must exceed
     /// what the Raft core may have in flight.
-    pub bulk: Bounds,
+    pub(crate) bulk: Bounds,
     /// The largest frame, in both directions.
-    pub frame_bytes_max: usize,
+    pub(crate) frame_bytes_max: usize,
     /// The initial redial backoff. It doubles up to `redial_max`, with a jitter of 50%.
-    pub redial_min: Duration,
+    pub(crate) redial_min: Duration,
     /// The maximum redial backoff.
-    pub redial_max: Duration,
+    pub(crate) redial_max: Duration,
     /// The timeout for each step of a dial: the DNS lookup, the connection, and the response
     /// headers.
-    pub dial_timeout: Duration,
+    pub(crate) dial_timeout: Duration,
     /// How often a silent connection is probed.
-    pub keepalive_interval: Duration,
+    pub(crate) keepalive_interval: Duration,
     /// How long a peer may stay silent beyond `keepalive_interval` before its connections are
     /// closed.
-    pub keepalive_timeout: Duration,
+    pub(crate) keepalive_timeout: Duration,
     /// How often the round-trip time to a peer is measured with a ping. A peer that sends no
     /// messages is pinged twice as often.
-    pub ping_interval: Duration,
+    pub(crate) ping_interval: Duration,
     /// The time limit for a vote request.
-    pub vote_timeout: Duration,
+    pub(crate) vote_timeout: Duration,
     /// The size of the pieces of a snapshot.
-    pub snapshot_chunk_bytes: usize,
+    pub(crate) snapshot_chunk_bytes: usize,
     /// A fixed limit on how fast a snapshot is sent to one peer. By default it is sent as fast as
     /// its [`SnapshotSource`] yields data.
-    pub snapshot_bytes_per_second: Option<u64>,
+    pub(crate) snapshot_bytes_per_second: Option<u64>,
     /// The transfer of a snapshot is aborted after this long without progress.
-    pub snapshot_stall_timeout: Duration,
+    pub(crate) snapshot_stall_timeout: Duration,
 }
 
 impl Config {
     /// The defaults, for the member `me` of `cluster`.
-    pub fn new(cluster: u64, me: NodeId) -> Self {
+    pub(crate) fn new(cluster: u64, me: NodeId) -> Self {
         Self {
             cluster,
             left_clusters: Vec::new(),
@@ -376,7 +376,7 @@ impl Config {
     /// Raises the timeouts for dials, votes and keepalives in line with the longest election
     /// timeout. A long `election_timeout` implies slow round trips, and each of these operations
     /// takes several round trips.
-    pub fn scale_timeouts(&mut self, election_timeout: Duration) {
+    pub(crate) fn scale_timeouts(&mut self, election_timeout: Duration) {
         let scaled = scaled_timeout(election_timeout);
         self.dial_timeout = self.dial_timeout.max(scaled);
         self.vote_timeout = self.vote_timeout.max(scaled);
@@ -395,14 +395,14 @@ type StartLanes = Arc<dyn Fn(&Arc<Peer>, String) + Send + Sync>;
 
 /// Sends messages to the peers. Clones share everything.
 #[derive(Clone)]
-pub struct Transport {
+pub(crate) struct Transport {
     peers: Arc<Peers>,
     start_lanes: StartLanes,
 }
 
 /// Starts the transport, and dials all `members` other than the local one. Returns the handle for
 /// sending messages, and the service for the peer port.
-pub fn start<I: Inbox, S: Snapshots>(
+pub(crate) fn start<I: Inbox, S: Snapshots>(
     config: Config,
     members: impl IntoIterator<Item = (NodeId, String)>,
     inbox: I,
@@ -430,7 +430,7 @@ pub fn start<I: Inbox, S: Snapshots>(
 
 impl Transport {
     /// Sends a message, or drops and counts it when the peer is slow or not connected. Never waits.
-    pub fn send(&self, message: Message) {
+    pub(crate) fn send(&self, message: Message) {
         self.peers.send(message);
     }
 
@@ -440,7 +440,7 @@ impl Transport {
     /// # Errors
     ///
     /// The core did not reply in time.
-    pub async fn request_vote<I: Inbox>(
+    pub(crate) async fn request_vote<I: Inbox>(
         &self,
         inbox: &I,
         candidate: NodeId,
@@ -459,7 +459,7 @@ impl Transport {
     /// last entries or heartbeats sent to that peer. The outcome is reported as
     /// [`Delivery::SnapshotSent`]. A request made while a transfer is running is merged with that
     /// transfer.
-    pub fn send_snapshot(&self, to: NodeId) {
+    pub(crate) fn send_snapshot(&self, to: NodeId) {
         if let Some(peer) = self.peers.peer(to) {
             // Ignore a full queue: the request that is already waiting will send the snapshot.
             let _ = peer.snapshots.try_send(peer.led_term());
@@ -468,7 +468,7 @@ impl Transport {
 
     /// Closes the streams of these peers, in both directions. Call it when their member ids have
     /// been reassigned to new data directories.
-    pub fn disconnect(&self, peers: &[NodeId]) {
+    pub(crate) fn disconnect(&self, peers: &[NodeId]) {
         self.peers.change(|table| {
             peers.iter().filter_map(|id| table.remove(id)).for_each(|peer| peer.close());
         });
@@ -478,7 +478,7 @@ impl Transport {
     /// members that are no longer listed. A peer whose address has changed is treated as new.
     ///
     /// An inbound-only peer that becomes a member keeps its streams.
-    pub fn update_peers(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
+    pub(crate) fn update_peers(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
         if self.peers.is_closed() {
             return;
         }
@@ -505,22 +505,22 @@ impl Transport {
 
     /// Sets the members that were permanently removed. Their calls are rejected with
     /// [`PeerRejection::Removed`].
-    pub fn set_removed(&self, removed: BTreeSet<NodeId>) {
+    pub(crate) fn set_removed(&self, removed: BTreeSet<NodeId>) {
         self.peers.set_removed(removed);
     }
 
     /// Whether this member's control connection to `peer` is open.
-    pub fn connected(&self, peer: NodeId) -> bool {
+    pub(crate) fn connected(&self, peer: NodeId) -> bool {
         self.peers.peer(peer).is_some_and(|peer| peer.is_connected())
     }
 
     /// The counts so far.
-    pub fn counters(&self) -> Counts {
+    pub(crate) fn counters(&self) -> Counts {
         self.peers.counters.read()
     }
 
     /// A handle for calls to the peers, for the threads that serve clients.
-    pub fn calls(&self) -> PeerCalls {
+    pub(crate) fn calls(&self) -> PeerCalls {
         PeerCalls::new(Arc::clone(&self.peers))
     }
 
@@ -538,7 +538,7 @@ impl Transport {
     }
 
     /// Ends all lanes and streams. The peers notice that at once, and the peer port can shut down.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.peers.close();
     }
 }
@@ -546,7 +546,7 @@ impl Transport {
 /// Creates a server with the limits of the peer port. The caller's listener must set `TCP_NODELAY`,
 /// because the server cannot. Without that option, each reply waits up to 40 ms for an
 /// acknowledgement.
-pub fn server_builder(_config: &Config) -> Server {
+pub(crate) fn server_builder(_config: &Config) -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

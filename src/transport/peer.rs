@@ -28,39 +28,39 @@ const VOTE_CALLS_MAX: usize = 16;
 
 /// Another member, or an inbound-only peer. "We" and "our" refer to the local member.
 #[derive(Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// The peer's member id.
-    pub id: NodeId,
+    pub(crate) id: NodeId,
     /// The host and port that we dial; none for an inbound-only peer.
     addr: OnceLock<String>,
     /// The receiving ends of the lanes' queues. Taken when we begin to dial the peer.
     inputs: Mutex<Option<Inputs>>,
     /// Our heartbeats to the peer.
-    pub beats: Slot<wire::AppendRequest>,
+    pub(crate) beats: Slot<wire::AppendRequest>,
     /// Our entries to the peer.
-    pub appends: Slot<wire::AppendRequest>,
+    pub(crate) appends: Slot<wire::AppendRequest>,
     /// The client requests that we forward to the peer.
-    pub forwards: Slot<wire::ForwardRequest>,
+    pub(crate) forwards: Slot<wire::ForwardRequest>,
     /// Our vote requests and `TimeoutNow` messages to the peer.
-    pub calls: mpsc::Sender<Call>,
+    pub(crate) calls: mpsc::Sender<Call>,
     /// Requests to send the newest snapshot to the peer. Each holds our term.
-    pub snapshots: mpsc::Sender<Term>,
+    pub(crate) snapshots: mpsc::Sender<Term>,
     /// Our replies to the peer's heartbeats.
-    pub beat_replies: Slot<wire::AppendReply>,
+    pub(crate) beat_replies: Slot<wire::AppendReply>,
     /// Our replies to the peer's entries.
-    pub append_replies: Slot<wire::AppendReply>,
+    pub(crate) append_replies: Slot<wire::AppendReply>,
     /// Our replies to the client requests that the peer has forwarded.
-    pub forward_replies: Slot<wire::ForwardReply>,
+    pub(crate) forward_replies: Slot<wire::ForwardReply>,
     /// The unanswered calls to and from the peer that are not Raft messages, such as lease
     /// requests.
-    pub pending_calls: PendingCalls,
+    pub(crate) pending_calls: PendingCalls,
     /// Wakes the task of the control connection, which then reports that the peer was lost.
-    pub lost: Notify,
+    pub(crate) lost: Notify,
     /// Signals that make the control or the bulk connection redial without waiting for its backoff.
     /// Used when the peer has just called this member.
-    pub redial: [Notify; 2],
+    pub(crate) redial: [Notify; 2],
     /// How many control connections we have opened to the peer so far.
-    pub epoch: AtomicU64,
+    pub(crate) epoch: AtomicU64,
     votes: Mutex<Vec<VoteCall>>,
     /// The last term in which we sent entries or heartbeats to the peer.
     led: AtomicU64,
@@ -69,7 +69,7 @@ pub struct Peer {
     /// Whether our bulk connection to the peer is open.
     bulk_connected: AtomicBool,
     /// When the peer's last frames arrived.
-    pub contact: Contact,
+    pub(crate) contact: Contact,
     /// Whether the peer's last frame arrived on a connection that the peer dialled.
     heard_there: AtomicBool,
     /// Whether we have ever accepted the peer as our leader.
@@ -99,9 +99,9 @@ pub(super) struct Traffic {
 
 /// The receiving ends of a peer's queues. The tasks that send to the peer read from them.
 #[derive(Debug)]
-pub struct Inputs {
-    pub calls: mpsc::Receiver<Call>,
-    pub snapshots: mpsc::Receiver<Term>,
+pub(crate) struct Inputs {
+    pub(crate) calls: mpsc::Receiver<Call>,
+    pub(crate) snapshots: mpsc::Receiver<Term>,
 }
 
 #[derive(Debug)]
@@ -113,7 +113,7 @@ struct VoteCall {
 
 impl Peer {
     /// Creates a peer, which is inbound-only until `begin_dialling` is called.
-    pub fn new(id: NodeId) -> Self {
+    pub(crate) fn new(id: NodeId) -> Self {
         let (calls, calls_input) = mpsc::channel(CALLS_MAX);
         let (snapshots, snapshots_input) = mpsc::channel(1);
         let inputs = Inputs { calls: calls_input, snapshots: snapshots_input };
@@ -152,7 +152,7 @@ impl Peer {
 
     /// Returns this peer's connection state and traffic counters. `now_us` is the time since the
     /// transport started.
-    pub fn counts(&self, now_us: u64) -> PeerCounts {
+    pub(crate) fn counts(&self, now_us: u64) -> PeerCounts {
         PeerCounts {
             id: self.id,
             connected: self.is_connected(),
@@ -166,18 +166,18 @@ impl Peer {
     }
 
     /// Counts a message that came from the peer.
-    pub fn count_received(&self, message: &Message) {
+    pub(crate) fn count_received(&self, message: &Message) {
         self.traffic.received_bytes.add_many(encode::size_bytes(message) as u64);
     }
 
     /// The address that we dial; none for an inbound-only peer.
-    pub fn addr(&self) -> Option<&str> {
+    pub(crate) fn addr(&self) -> Option<&str> {
         self.addr.get().map(String::as_str)
     }
 
     /// Sets the address of a peer that this member has not dialled so far. Returns the queue
     /// receivers for the tasks that will dial it. Streams that the peer has opened stay open.
-    pub fn begin_dialling(&self, addr: String) -> Inputs {
+    pub(crate) fn begin_dialling(&self, addr: String) -> Inputs {
         let inputs = self.inputs.locked().take();
         self.addr.set(addr).expect("a peer gets an address once");
         inputs.expect("an inbound-only peer has its inputs")
@@ -185,13 +185,13 @@ impl Peer {
 
     /// Whether we accept snapshots from the peer. It must be a member, or the core must have
     /// accepted it as leader. Otherwise any host could fill the disk.
-    pub fn may_send_snapshots(&self) -> bool {
+    pub(crate) fn may_send_snapshots(&self) -> bool {
         self.addr().is_some() || self.followed.load(Ordering::Relaxed)
     }
 
     /// Stores the hash of the peer's address token, and returns false if `metadata` has none. Pass
     /// only the metadata of a response on a connection that this member dialled.
-    pub fn learn_token(&self, metadata: &MetadataMap) -> bool {
+    pub(crate) fn learn_token(&self, metadata: &MetadataMap) -> bool {
         let Some(hash) = TokenHash::read(metadata) else { return false };
         *self.token_hash.locked() = Some(hash);
         true
@@ -199,7 +199,7 @@ impl Peer {
 
     /// Whether a call's metadata contains the peer's address token, which proves that the caller
     /// owns the peer's address.
-    pub fn has_token(&self, metadata: &MetadataMap) -> bool {
+    pub(crate) fn has_token(&self, metadata: &MetadataMap) -> bool {
         let Some(token) = AddressToken::read(metadata) else { return false };
         let expected = *self.token_hash.locked();
         expected == Some(token.hash())
@@ -216,13 +216,13 @@ impl Peer {
     }
 
     /// Records that a caller has claimed the peer's id without proof.
-    pub fn set_unproven(&self) {
+    pub(crate) fn set_unproven(&self) {
         self.unproven.store(true, Ordering::Relaxed);
     }
 
     /// Whether a caller has claimed the peer's id without proof since we last connected to the
     /// peer.
-    pub fn is_unproven(&self) -> bool {
+    pub(crate) fn is_unproven(&self) -> bool {
         self.unproven.load(Ordering::Relaxed)
     }
 
@@ -258,7 +258,7 @@ impl Peer {
     }
 
     /// Sends a frame that is not a message of Raft, on a stream that the peer has accepted.
-    pub fn put(&self, kind: Kind, frame: Frame, size: usize) -> Result<(), Dropped> {
+    pub(crate) fn put(&self, kind: Kind, frame: Frame, size: usize) -> Result<(), Dropped> {
         let path = kind.choose(self.last_heard_on(), |path| self.is_accepted(path));
         self.push(path.ok_or(Dropped::Closed)?, frame, size)
     }
@@ -317,22 +317,26 @@ impl Peer {
     }
 
     /// Records which side dialled the connection on which the latest frame arrived.
-    pub fn set_heard_on(&self, dialled: Dialled) {
+    pub(crate) fn set_heard_on(&self, dialled: Dialled) {
         self.heard_there.store(dialled == Dialled::There, Ordering::Relaxed);
     }
 
     /// Notes that our bulk connection opened or broke.
-    pub fn set_bulk_connected(&self, connected: bool) {
+    pub(crate) fn set_bulk_connected(&self, connected: bool) {
         self.bulk_connected.store(connected, Ordering::Release);
     }
 
     /// The last term in which we sent entries or heartbeats to the peer.
-    pub fn led_term(&self) -> Term {
+    pub(crate) fn led_term(&self) -> Term {
         Term(self.led.load(Ordering::Relaxed))
     }
 
     /// Registers a vote request of the peer. Returns the receiver of the reply.
-    pub fn expect_vote(&self, term: Term, pre_vote: bool) -> oneshot::Receiver<wire::VoteReply> {
+    pub(crate) fn expect_vote(
+        &self,
+        term: Term,
+        pre_vote: bool,
+    ) -> oneshot::Receiver<wire::VoteReply> {
         let (answer, receiver) = oneshot::channel();
         let mut votes = self.votes.locked();
         votes.retain(|call| !call.answer.is_closed());
@@ -360,20 +364,20 @@ impl Peer {
 
     /// Records that a control connection with the peer is in use, so that the next loss of the peer
     /// is reported.
-    pub fn set_in_use(&self) {
+    pub(crate) fn set_in_use(&self) {
         self.may_report_loss.store(true, Ordering::Release);
     }
 
     /// Notes that a control connection broke. If it was the last one, the loss of the peer is
     /// reported.
-    pub fn control_broke(&self) {
+    pub(crate) fn control_broke(&self) {
         if !self.is_reached() {
             self.report_loss();
         }
     }
 
     /// Reports the peer as lost, unless this loss was already reported.
-    pub fn report_loss(&self) {
+    pub(crate) fn report_loss(&self) {
         if self.may_report_loss.swap(false, Ordering::AcqRel) {
             self.traffic.losses.add();
             self.lost.notify_one();
@@ -381,17 +385,17 @@ impl Peer {
     }
 
     /// Whether a control connection is open, in either direction.
-    pub fn is_reached(&self) -> bool {
+    pub(crate) fn is_reached(&self) -> bool {
         self.is_connected() || self.beat_replies.is_open()
     }
 
     /// Whether our control connection is open.
-    pub fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
     }
 
     /// Notes that our control connection opened or broke.
-    pub fn set_connected(&self, connected: bool) {
+    pub(crate) fn set_connected(&self, connected: bool) {
         self.connected.store(connected, Ordering::Release);
         if connected {
             self.unproven.store(false, Ordering::Relaxed);
@@ -403,7 +407,7 @@ impl Peer {
     }
 
     /// Dials the peer at once, unless our control connection is open.
-    pub fn redial_now(&self) {
+    pub(crate) fn redial_now(&self) {
         if !self.is_connected() {
             self.redial(Lane::Control).notify_one();
             self.redial(Lane::Bulk).notify_one();
@@ -411,7 +415,7 @@ impl Peer {
     }
 
     /// Returns the signal that ends the redial backoff of `lane`.
-    pub fn redial(&self, lane: Lane) -> &Notify {
+    pub(crate) fn redial(&self, lane: Lane) -> &Notify {
         match lane {
             Lane::Control => &self.redial[0],
             Lane::Bulk => &self.redial[1],
@@ -419,17 +423,17 @@ impl Peer {
     }
 
     /// Whether [`close`](Self::close) was called.
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.removed.load(Ordering::Acquire)
     }
 
     /// Stores the lanes' task handles, so that `close` can abort them.
-    pub fn keep_tasks(&self, tasks: impl IntoIterator<Item = AbortHandle>) {
+    pub(crate) fn keep_tasks(&self, tasks: impl IntoIterator<Item = AbortHandle>) {
         self.tasks.locked().extend(tasks);
     }
 
     /// Ends the lanes and streams of the peer, for good.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.removed.store(true, Ordering::Release);
         self.connected.store(false, Ordering::Release);
         let tasks = std::mem::take(&mut *self.tasks.locked());

@@ -34,17 +34,17 @@ const INBOUND_ONLY_MAX: usize = 32;
 
 /// The table of all peers, and the state that their connections share.
 #[derive(Debug)]
-pub struct Peers {
+pub(crate) struct Peers {
     /// The settings of the transport.
-    pub config: Config,
+    pub(crate) config: Config,
     /// Counts of events.
-    pub counters: Counters,
+    pub(crate) counters: Counters,
     /// The limits for log lines.
-    pub log: Log,
+    pub(crate) log: Log,
     /// Limits the callers that present wrong directory ids.
     pub(super) guesses: Guesses,
     /// Limits incoming snapshots to one at a time.
-    pub receiving: Semaphore,
+    pub(crate) receiving: Semaphore,
     by_id: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Members that were removed for good.
     removed: RwLock<BTreeSet<NodeId>>,
@@ -55,7 +55,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(config: Config) -> Self {
+    pub(crate) fn new(config: Config) -> Self {
         Self {
             config,
             counters: Counters::default(),
@@ -71,33 +71,36 @@ impl Peers {
     }
 
     /// Microseconds since the start.
-    pub fn now_us(&self) -> u64 {
+    pub(crate) fn now_us(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
     }
 
     /// The peer `id`, if it is known.
-    pub fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
+    pub(crate) fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.by_id.read_locked().get(&id).cloned()
     }
 
     /// Calls `change` with the table of peers.
-    pub fn change<R>(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Arc<Peer>>) -> R) -> R {
+    pub(crate) fn change<R>(
+        &self,
+        change: impl FnOnce(&mut BTreeMap<NodeId, Arc<Peer>>) -> R,
+    ) -> R {
         change(&mut self.by_id.write_locked())
     }
 
     /// Closes the connections to all peers, for good.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.change(std::mem::take).values().for_each(|peer| peer.close());
     }
 
     /// Whether [`close`](Self::close) was called.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
     /// Returns the traffic counters of each peer in the member list.
-    pub fn peer_counts(&self) -> Vec<PeerCounts> {
+    pub(crate) fn peer_counts(&self) -> Vec<PeerCounts> {
         let now_us = self.now_us();
         let peers = self.by_id.read_locked();
         let dialled = peers.values().filter(|peer| peer.addr().is_some());
@@ -105,12 +108,12 @@ impl Peers {
     }
 
     /// The route of a frame from this member to `to`.
-    pub fn route(&self, to: NodeId) -> wire::Route {
+    pub(crate) fn route(&self, to: NodeId) -> wire::Route {
         encode::route(self.config.cluster, self.config.me, to)
     }
 
     /// Builds a request with this member's credentials. Send it only to a member's address.
-    pub fn signed<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn signed<T>(&self, message: T) -> Request<T> {
         let mut request = metadata::signed(message, &self.config);
         if !self.is_reached.load(Ordering::Relaxed) {
             metadata::add_unreached(request.metadata_mut());
@@ -119,7 +122,7 @@ impl Peers {
     }
 
     /// Like [`Self::signed`], but also sends the directory id that is `known` for the receiver.
-    pub fn signed_to<T>(&self, message: T, known: Option<DirectoryId>) -> Request<T> {
+    pub(crate) fn signed_to<T>(&self, message: T, known: Option<DirectoryId>) -> Request<T> {
         let mut request = self.signed(message);
         metadata::add_receiver_directory(request.metadata_mut(), known);
         request
@@ -130,13 +133,13 @@ impl Peers {
         self.by_id.read_locked().keys().copied().collect()
     }
 
-    pub fn set_reached(&self) {
+    pub(crate) fn set_reached(&self) {
         self.is_reached.store(true, Ordering::Relaxed);
     }
 
     /// Returns the calling peer, given the route in the first frame of its stream or call. An
     /// unknown caller is added as an inbound-only peer.
-    pub fn caller(&self, route: Option<&wire::Route>) -> Result<Arc<Peer>, decode::Error> {
+    pub(crate) fn caller(&self, route: Option<&wire::Route>) -> Result<Arc<Peer>, decode::Error> {
         let me = self.config.me;
         let from = decode::sender(self.config.cluster, me, route).map_err(|error| match error {
             decode::Error::OtherCluster { theirs: left, .. }
@@ -157,7 +160,7 @@ impl Peers {
     }
 
     /// Sets the members that were removed for good, and closes their connections.
-    pub fn set_removed(&self, removed: BTreeSet<NodeId>) {
+    pub(crate) fn set_removed(&self, removed: BTreeSet<NodeId>) {
         self.change(|peers| {
             peers.retain(|id, peer| {
                 let stays = !removed.contains(id);
@@ -171,7 +174,7 @@ impl Peers {
     }
 
     /// Sends `message`. If that is not possible at once, drops and counts it.
-    pub fn send(&self, message: Message) {
+    pub(crate) fn send(&self, message: Message) {
         let to = message.to;
         let size = encode::size_bytes(&message);
         let counters = &self.counters;

@@ -18,7 +18,7 @@ type Waiting = BTreeMap<u64, oneshot::Sender<Vec<wire::LeaseTime>>>;
 
 /// The calls between this member and one peer that are not answered yet.
 #[derive(Debug)]
-pub struct PendingCalls {
+pub(crate) struct PendingCalls {
     /// Requests to the peer.
     waiting: Mutex<Waiting>,
     /// Limits the requests of the peer.
@@ -39,7 +39,7 @@ impl Default for PendingCalls {
 
 impl PendingCalls {
     /// Registers a request. Returns its number and the receiver of the reply.
-    pub fn register(&self) -> (u64, oneshot::Receiver<Vec<wire::LeaseTime>>) {
+    pub(crate) fn register(&self) -> (u64, oneshot::Receiver<Vec<wire::LeaseTime>>) {
         let (sender, reply) = oneshot::channel();
         // The id is random, since a reply to a request from before a restart may still arrive.
         let id = rand::random();
@@ -50,7 +50,7 @@ impl PendingCalls {
     }
 
     /// Passes a reply of the peer to its caller. The reply to a repeated request may arrive twice.
-    pub fn replied(&self, reply: wire::LeaseTimesAnswer) {
+    pub(crate) fn replied(&self, reply: wire::LeaseTimesAnswer) {
         let sender = self.waiting.locked().remove(&reply.id);
         if let Some(sender) = sender {
             // The caller may have given up.
@@ -59,17 +59,17 @@ impl PendingCalls {
     }
 
     /// A permit for one more request of the peer. None if too many are pending.
-    pub fn take_place(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn take_place(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
     /// Returns the connection for gRPC calls to the peer. On first use, `connect` creates it.
-    pub fn channel(&self, connect: impl FnOnce() -> Channel) -> Channel {
+    pub(crate) fn channel(&self, connect: impl FnOnce() -> Channel) -> Channel {
         self.channel.get_or_init(connect).clone()
     }
 
     /// Fails all waiting calls, because no more replies will arrive from the peer.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.waiting.locked().clear();
     }
 }

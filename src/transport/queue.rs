@@ -16,16 +16,16 @@ use crate::os::sync::MutexExt;
 
 /// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub(crate) struct Bounds {
     /// The maximum number of frames.
-    pub frames_max: usize,
+    pub(crate) frames_max: usize,
     /// The maximum number of bytes. A single frame may exceed it.
-    pub bytes_max: usize,
+    pub(crate) bytes_max: usize,
 }
 
 /// Why a frame was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
+pub(crate) enum Dropped {
     /// No stream is open.
     Closed,
     /// The queue of the stream is full.
@@ -34,7 +34,7 @@ pub enum Dropped {
 
 /// The sending end of a stream: it has a queue while the stream is open.
 #[derive(Debug)]
-pub struct Slot<T>(Mutex<Open<T>>);
+pub(crate) struct Slot<T>(Mutex<Open<T>>);
 
 #[derive(Debug)]
 struct Open<T> {
@@ -61,7 +61,7 @@ impl<T> Default for Slot<T> {
 impl<T> Slot<T> {
     /// Opens a new queue, and returns its generation. The previous one is closed, so its stream
     /// ends.
-    pub fn open(&self, bounds: Bounds) -> (u64, Frames<T>) {
+    pub(crate) fn open(&self, bounds: Bounds) -> (u64, Frames<T>) {
         let (sender, receiver) = mpsc::channel(bounds.frames_max);
         let waiting_bytes = Arc::new(AtomicUsize::new(0));
         let mut open = self.0.locked();
@@ -76,7 +76,7 @@ impl<T> Slot<T> {
     }
 
     /// Like [`open`](Self::open), with `first` as the first frame.
-    pub fn open_with(&self, bounds: Bounds, first: T) -> Frames<T> {
+    pub(crate) fn open_with(&self, bounds: Bounds, first: T) -> Frames<T> {
         let (_, frames) = self.open(bounds);
         self.push(first, 0).expect("a queue that was just opened has room");
         frames
@@ -84,7 +84,7 @@ impl<T> Slot<T> {
 
     /// Closes the queue that was opened as number `generation`. Returns false, and closes nothing,
     /// if a newer queue has replaced it.
-    pub fn close(&self, generation: u64) -> bool {
+    pub(crate) fn close(&self, generation: u64) -> bool {
         let mut open = self.0.locked();
         let current = open.generation == generation;
         if current {
@@ -94,17 +94,17 @@ impl<T> Slot<T> {
     }
 
     /// Closes the queue, if there is one, and returns how many frames were put into it.
-    pub fn close_any(&self) -> u64 {
+    pub(crate) fn close_any(&self) -> u64 {
         self.0.locked().queue.take().map_or(0, |queue| queue.pushed)
     }
 
     /// Whether a stream is open.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.0.locked().queue.is_some()
     }
 
     /// Puts a frame into the queue, or drops it.
-    pub fn push(&self, frame: T, size_bytes: usize) -> Result<(), Dropped> {
+    pub(crate) fn push(&self, frame: T, size_bytes: usize) -> Result<(), Dropped> {
         let mut open = self.0.locked();
         let Some(queue) = &mut open.queue else {
             return Err(Dropped::Closed);
@@ -131,7 +131,7 @@ impl<T> Slot<T> {
 /// The receiving end of a queue: the body of a request or response. It ends when the queue is
 /// closed.
 #[derive(Debug)]
-pub struct Frames<T> {
+pub(crate) struct Frames<T> {
     receiver: mpsc::Receiver<(T, usize)>,
     waiting_bytes: Arc<AtomicUsize>,
 }

@@ -40,7 +40,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The secret of the cluster, or several while it is being changed. Clones share them.
 #[derive(Clone)]
-pub struct PeerSecret(Arc<Mutex<Secrets>>);
+pub(crate) struct PeerSecret(Arc<Mutex<Secrets>>);
 
 #[derive(Default)]
 struct Secrets {
@@ -66,7 +66,7 @@ impl PeerSecret {
     /// # Errors
     ///
     /// What is wrong with `text`. The message is meant to be printed after the file's name.
-    pub fn parse(text: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let secret = |line: &[u8]| {
             let fits = (BYTES_MIN..=BYTES_MAX).contains(&line.len())
@@ -87,7 +87,7 @@ impl PeerSecret {
     }
 
     /// Adds the secret to the metadata of a call.
-    pub fn sign(&self, metadata: &mut MetadataMap) {
+    pub(crate) fn sign(&self, metadata: &mut MetadataMap) {
         let secrets = self.0.locked();
         metadata.insert(HEADER, secrets.own[0].clone());
         for earlier in secrets.own[1..].iter().filter(|_| secrets.is_derived) {
@@ -131,7 +131,7 @@ impl PeerSecret {
 }
 
 /// Requires the secret for all calls to `routes`, except health checks.
-pub fn guard(routes: Routes, secret: PeerSecret) -> Routes {
+pub(crate) fn guard(routes: Routes, secret: PeerSecret) -> Routes {
     let refusals = Arc::new(Mutex::new(LogLimit::new(1, LOG_INTERVAL)));
     let check = move |mut request: Request<axum::body::Body>| {
         let is_open = request.uri().path().starts_with("/grpc.health.v1.Health/");

@@ -40,7 +40,7 @@ const STEP_STALLS: u32 = 6;
 
 /// Runs the snapshot lane to `peer` until its task is aborted. Sends the newest snapshot for each
 /// request.
-pub async fn lane<I: Inbox, S: Snapshots>(
+pub(crate) async fn lane<I: Inbox, S: Snapshots>(
     peers: Arc<Peers>,
     peer: Arc<Peer>,
     inbox: I,
@@ -178,19 +178,19 @@ impl Feed<'_> {
 }
 
 /// Receives a snapshot.
-pub struct Incoming<'a> {
+pub(crate) struct Incoming<'a> {
     /// All peers.
-    pub peers: &'a Peers,
+    pub(crate) peers: &'a Peers,
     /// The sender.
-    pub peer: &'a Peer,
+    pub(crate) peer: &'a Peer,
     /// The decoder for the sender's frames.
-    pub decoder: Decoder,
+    pub(crate) decoder: Decoder,
 }
 
 impl Incoming<'_> {
     /// Stores the snapshot with the header in `first` and the content in `inbound`. Returns the
     /// message for the core.
-    pub async fn receive<S: Snapshots>(
+    pub(crate) async fn receive<S: Snapshots>(
         &self,
         snapshots: &S,
         first: wire::SnapshotFrame,

@@ -13,7 +13,7 @@ use crate::raft::{
 const LISTED_MAX: usize = 3 * MEMBERS_MAX;
 
 /// Decodes a configuration.
-pub fn config(frame: &wire::Configuration) -> Result<Configuration, Error> {
+pub(crate) fn config(frame: &wire::Configuration) -> Result<Configuration, Error> {
     let voters = node_ids("voters", &frame.voters)?;
     let outgoing = node_ids("outgoing voters", &frame.outgoing)?;
     let learners = node_ids("learners", &frame.learners)?;
@@ -54,7 +54,7 @@ pub fn config(frame: &wire::Configuration) -> Result<Configuration, Error> {
 }
 
 /// Decodes a change of the configuration.
-pub fn change_in(frame: wire::Change) -> Result<Change, Error> {
+pub(crate) fn change_in(frame: wire::Change) -> Result<Change, Error> {
     Ok(match frame.change.ok_or(Error::Missing("change"))? {
         wire::change::Change::Add(add) => {
             let replaces = NodeId::new(add.replaces);

@@ -27,7 +27,7 @@ use membership::{change_in, config};
 mod membership;
 
 /// Maximum number of entries, proposals or refused requests in one frame.
-pub const ITEMS_MAX: usize = 65_536;
+pub(crate) const ITEMS_MAX: usize = 65_536;
 
 /// Why a frame was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -203,7 +203,7 @@ impl From<Error> for Status {
 
 /// The lane that a stream belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// The connection for votes, heartbeats, `TimeoutNow`, and forwarded requests.
     Control,
     /// For entries.
@@ -211,7 +211,7 @@ pub enum Lane {
 }
 
 /// The lane in the first frame of an `AppendEntries` stream.
-pub fn append_lane(frame: &wire::AppendRequest) -> Result<Lane, Error> {
+pub(crate) fn append_lane(frame: &wire::AppendRequest) -> Result<Lane, Error> {
     match &frame.body {
         Some(wire::append_request::Body::Hello(hello)) => lane(hello),
         _ => Err(Error::Missing("hello")),
@@ -219,7 +219,7 @@ pub fn append_lane(frame: &wire::AppendRequest) -> Result<Lane, Error> {
 }
 
 /// The lane in the first frame of a `Forward` stream.
-pub fn forward_lane(frame: &wire::ForwardRequest) -> Result<Lane, Error> {
+pub(crate) fn forward_lane(frame: &wire::ForwardRequest) -> Result<Lane, Error> {
     match &frame.body {
         Some(wire::forward_request::Body::Hello(hello)) => lane(hello),
         _ => Err(Error::Missing("hello")),
@@ -227,7 +227,7 @@ pub fn forward_lane(frame: &wire::ForwardRequest) -> Result<Lane, Error> {
 }
 
 /// The attributes of the sender in the first frame of a stream, if they are valid.
-pub fn introduction(frame: &wire::AppendRequest) -> Option<Introduction> {
+pub(crate) fn introduction(frame: &wire::AppendRequest) -> Option<Introduction> {
     let Some(wire::append_request::Body::Hello(hello)) = &frame.body else { return None };
     let is_valid = |text: &str| {
         !text.is_empty()
@@ -250,7 +250,11 @@ fn lane(hello: &wire::Hello) -> Result<Lane, Error> {
 
 /// Checks the cluster and the receiver in `route`, and returns the sender. Whether the sender is a
 /// member is checked later, against the table of peers.
-pub fn sender(cluster: u64, me: NodeId, route: Option<&wire::Route>) -> Result<NodeId, Error> {
+pub(crate) fn sender(
+    cluster: u64,
+    me: NodeId,
+    route: Option<&wire::Route>,
+) -> Result<NodeId, Error> {
     let route = route.ok_or(Error::Missing("route"))?;
     let is_ours = route.cluster == cluster;
     mutate!(ClusterUnchecked => let is_ours = true);
@@ -427,7 +431,7 @@ impl Decoder {
 
     /// Builds the `InstallSnapshot` message that the Raft core gets once a received snapshot is
     /// stored.
-    pub fn installed(&self, term: Term, meta: SnapshotMeta) -> Message {
+    pub(crate) fn installed(&self, term: Term, meta: SnapshotMeta) -> Message {
         self.message(term, Body::InstallSnapshot { meta: Box::new(meta) })
     }
 }
