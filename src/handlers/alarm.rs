@@ -47,7 +47,7 @@ impl Server {
     }
 
     /// Whether the data of this member differs from that of the others, or may differ.
-    pub fn is_corrupt(&self) -> bool {
+    pub(crate) fn is_corrupt(&self) -> bool {
         let local_id = self.handle().status().node_id.get();
         self.handle().figures().is_corrupt(local_id)
     }

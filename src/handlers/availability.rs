@@ -119,7 +119,7 @@ impl Server {
 
     /// Rejects serializable reads and watches while the state machine is halted, since their data
     /// would become ever more stale.
-    pub fn refuse_when_halted(&self) -> Result<(), Error> {
+    pub(crate) fn refuse_when_halted(&self) -> Result<(), Error> {
         match self.handle.status().halted_before {
             Some(_) => Err(RequestError::ApplyHalted.into()),
             None => Ok(()),
@@ -127,7 +127,7 @@ impl Server {
     }
 
     /// Rejects a request if this member is a learner. Replicas are exempt.
-    pub fn refuse_at_learner(&self) -> Result<(), Error> {
+    pub(crate) fn refuse_at_learner(&self) -> Result<(), Error> {
         let status = self.handle.status();
         if status.learner && !status.replica { Err(Error::Learner) } else { Ok(()) }
     }
@@ -173,7 +173,7 @@ impl Server {
     /// Rejects a request if this member knows no leader. During startup and shutdown the error is
     /// `NotReady`, because the cluster may well have a leader. `NoLeader` would make a client give
     /// up its watch.
-    pub fn require_leader(&self) -> Result<(), Error> {
+    pub(crate) fn require_leader(&self) -> Result<(), Error> {
         let status = self.handle.status();
         match status.leader {
             Some(_) => Ok(()),

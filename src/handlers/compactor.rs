@@ -24,7 +24,7 @@ const AGE_LIMIT_MIN: Duration = Duration::from_mins(1);
 
 /// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retention {
+pub(crate) enum Retention {
     /// Keep the history of this period.
     Period(Duration),
     /// Keep this number of revisions.
@@ -145,7 +145,7 @@ fn keeps_up(due: Option<i64>, before: i64, after: i64) -> bool {
 
 impl Server {
     /// Compacts according to `retention` while this member leads. Never returns.
-    pub async fn compact_automatically(self, retention: Retention) {
+    pub(crate) async fn compact_automatically(self, retention: Retention) {
         self.compact_and_report(retention, |_| ()).await;
     }
 

@@ -45,7 +45,7 @@ pub(crate) enum Divergence {
 impl Server {
     /// Takes part in hash checks. While this member leads, it also starts a check every `interval`,
     /// if one is given. Returns when this member's data differs from the majority's.
-    pub async fn compare_data(self, interval: Option<Duration>) {
+    pub(crate) async fn compare_data(self, interval: Option<Duration>) {
         self.wait_for_divergence(interval).await;
     }
 

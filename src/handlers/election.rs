@@ -106,7 +106,7 @@ impl Server {
     /// # Errors
     ///
     /// [`Error::NoneElected`] if the election has no leader, or any [`Error`] of the read.
-    pub async fn leader_of(
+    pub(crate) async fn leader_of(
         &self,
         caller: &Caller,
         name: &[u8],

@@ -70,7 +70,7 @@ impl HealthMonitor {
     }
 
     /// Becomes true when no leader has been known for so long that streams requiring a leader end.
-    pub fn leaderless(&self) -> watch::Receiver<bool> {
+    pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
         self.0.leaderless.subscribe()
     }
 

@@ -27,9 +27,9 @@ pub struct MemberStatus {
     /// The revision of its store.
     pub revision: i64,
     /// The size of the member's store in memory, in bytes.
-    pub size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// The size that counts towards the quota, in bytes. It includes history that is not compacted.
-    pub size_in_use_bytes: u64,
+    pub(crate) size_in_use_bytes: u64,
     /// The quota, in bytes.
     pub quota_bytes: u64,
     /// Whether it is a learner.

@@ -33,11 +33,11 @@ const CHANGE_WAIT_MAX: Duration = Duration::from_secs(2);
 const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Looks up the data directory id that this node has recorded for a member, itself included.
-pub type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Sync>;
+pub(crate) type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Sync>;
 
 /// Reads and changes the cluster's membership through the local node.
 #[derive(Clone)]
-pub struct Membership<S = SharedStore> {
+pub(crate) struct Membership<S = SharedStore> {
     handle: Handle<S>,
     known_directory: KnownDirectory,
     token_hash: Option<u64>,
@@ -46,17 +46,17 @@ pub struct Membership<S = SharedStore> {
 /// The metadata that a rejoining member could still read from its unusable data directory. Both
 /// fields are empty if the directory had no data.
 #[derive(Clone, Debug, Default)]
-pub struct LostDirectory {
+pub(crate) struct LostDirectory {
     /// The id of the cluster that the data belonged to.
-    pub cluster: Option<u64>,
+    pub(crate) cluster: Option<u64>,
     /// The [fingerprint](DirectoryId::fingerprint) of each member's data directory, as recorded in
     /// the lost directory.
-    pub met: BTreeMap<NodeId, DirectoryId>,
+    pub(crate) met: BTreeMap<NodeId, DirectoryId>,
 }
 
 /// The result of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Registered {
+pub(crate) enum Registered {
     /// The member was registered already.
     Already,
     /// The member was added.
@@ -65,7 +65,7 @@ pub enum Registered {
 
 /// Whether a node that is no member yet may become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewMember {
+pub(crate) enum NewMember {
     /// The node may add itself.
     Admitted,
     /// The node joins only if it has been added.
@@ -74,7 +74,7 @@ pub enum NewMember {
 
 /// Why a node was not registered.
 #[derive(Debug)]
-pub enum NotRegistered {
+pub(crate) enum NotRegistered {
     /// The node is no member, and may not add itself.
     NotAdded,
     /// The node's id belongs to a member at another address.
@@ -108,13 +108,13 @@ impl From<RequestError> for NotRegistered {
 
 impl<S> Membership<S> {
     /// Creates the membership operations for the node behind `handle`.
-    pub fn new(handle: Handle<S>) -> Self {
+    pub(crate) fn new(handle: Handle<S>) -> Self {
         Self { handle, known_directory: Arc::new(|_| None), token_hash: None }
     }
 
     /// Enables the detection of members that have lost their data.
     #[must_use]
-    pub fn with_known_directory(self, known_directory: KnownDirectory) -> Self {
+    pub(crate) fn with_known_directory(self, known_directory: KnownDirectory) -> Self {
         Self { known_directory, ..self }
     }
 
@@ -128,23 +128,23 @@ impl<S> Membership<S> {
     }
 
     /// The handle of the local node.
-    pub fn handle(&self) -> &Handle<S> {
+    pub(crate) fn handle(&self) -> &Handle<S> {
         &self.handle
     }
 
     /// The members, as this node knows them.
-    pub fn list(&self) -> Vec<Member> {
+    pub(crate) fn list(&self) -> Vec<Member> {
         self.handle.members()
     }
 
     /// Lists the members with a linearizable read.
-    pub async fn list_linearizable(&self) -> Result<Vec<Member>, Error> {
+    pub(crate) async fn list_linearizable(&self) -> Result<Vec<Member>, Error> {
         self.handle.read_index().await?;
         Ok(self.list())
     }
 
     /// Adds a member at `address`, and returns its new id.
-    pub async fn add(&self, address: &HostPort, role: TargetRole) -> Result<NodeId, Error> {
+    pub(crate) async fn add(&self, address: &HostPort, role: TargetRole) -> Result<NodeId, Error> {
         let mut tries = 0;
         loop {
             tries += 1;
@@ -168,18 +168,18 @@ impl<S> Membership<S> {
     }
 
     /// Removes a member.
-    pub async fn remove(&self, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn remove(&self, id: NodeId) -> Result<(), Error> {
         self.change(Change::Remove(id)).await
     }
 
     /// Changes the address of a member.
-    pub async fn update_address(&self, id: NodeId, address: &HostPort) -> Result<(), Error> {
+    pub(crate) async fn update_address(&self, id: NodeId, address: &HostPort) -> Result<(), Error> {
         self.change(Change::UpdateAddress { id, address: address.to_string() }).await
     }
 
     /// Promotes a caught-up learner to a voter. Fails if the data do not fit the learner's quota,
     /// which would block all writes.
-    pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn promote(&self, id: NodeId) -> Result<(), Error> {
         if self.handle.space().is_too_small(id, self.handle.status().node_id) {
             return Err(Error::QuotaTooSmall);
         }
@@ -191,7 +191,7 @@ impl<S> Membership<S> {
     ///
     /// The request is rejected if `id` is a member at another address. The caller cannot prove that
     /// it is that member, and changing the address could disconnect a healthy member.
-    pub async fn register(
+    pub(crate) async fn register(
         &self,
         id: NodeId,
         address: &HostPort,
@@ -270,7 +270,11 @@ impl<S> Membership<S> {
     }
 
     /// Checks that `id` is a member whose peer address is `address`.
-    pub async fn check_address(&self, id: NodeId, address: &HostPort) -> Result<(), NotRegistered> {
+    pub(crate) async fn check_address(
+        &self,
+        id: NodeId,
+        address: &HostPort,
+    ) -> Result<(), NotRegistered> {
         self.handle.read_index().await?;
         match self.list().into_iter().find(|member| member.id == id) {
             Some(member) if member.peer_addr == *address => Ok(()),
@@ -289,7 +293,7 @@ impl<S> Membership<S> {
     /// A request from another address is rejected, since the caller probably uses another member's
     /// id by mistake. A member that may have the only copy of the data is rejected too, because a
     /// member deletes its remaining data when it rejoins.
-    pub async fn rejoin(
+    pub(crate) async fn rejoin(
         &self,
         id: NodeId,
         address: &HostPort,

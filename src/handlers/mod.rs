@@ -37,34 +37,28 @@ use std::time::Duration;
 use crate::node::Handle;
 use crate::raft::Term;
 
-pub use auth::{
-    Caller, Credentials, JwtError, JwtOptions, Password, PasswordWork, Passwords, ReadPermit,
-    Tokens, WatchOwner,
-};
-pub use compactor::Retention;
+pub use auth::{Caller, Credentials, JwtOptions, Tokens};
+pub(crate) use auth::{Password, PasswordWork, Passwords, ReadPermit, WatchOwner};
+pub(crate) use compactor::Retention;
 pub(crate) use concurrency::SESSION_TTL_S;
 pub(crate) use corruption::Divergence;
-pub use election::{LeaderKey, Observer, Won};
+pub(crate) use election::LeaderKey;
 pub use error::Error;
-pub use health::HealthMonitor;
+pub(crate) use health::HealthMonitor;
 pub(crate) use lease::lease_ttl_min_s;
-pub use lease::{LEASE_TTL_MIN_S, LeaderCalls, LeaseAnswer, LeaseBatcher, LeaseDetails};
-pub use maintenance::MemberStatus;
+pub(crate) use lease::{LEASE_TTL_MIN_S, LeaderCalls, LeaseAnswer, LeaseBatcher};
 pub(crate) use maintenance::TransferCalls;
-pub use members::{
-    KnownDirectory, LostDirectory, Membership, NewMember, NotRegistered, Registered,
-};
+pub(crate) use members::{LostDirectory, Membership, NewMember, NotRegistered, Registered};
 pub(crate) use overview::Outage;
-pub use overview::{ClusterView, MemberView, Overview, PeerContact, PeerReports};
-pub use range_stream::{RangeChunk, RangeStream};
-pub use read::STEP_KEYS;
+pub(crate) use overview::{ClusterView, MemberView, Overview, PeerContact, PeerReports};
+pub(crate) use range_stream::RangeChunk;
+pub(crate) use read::STEP_KEYS;
+pub use response_memory::ResponseMemory;
 pub(crate) use response_memory::STALL_MAX;
-pub use response_memory::{
-    MESSAGE_BYTES_MAX, Outgoing, Reservation, ResponseMemory, STALL_TIMEOUT, Work,
-};
+pub(crate) use response_memory::{MESSAGE_BYTES_MAX, Outgoing, Reservation, STALL_TIMEOUT, Work};
+pub(crate) use watch::WatchCounts;
 pub use watch::{
-    Hub, Kinds, NO_WATCH, SharedEvent, WatchCounts, WatchLimits, WatchRequest, WatchResponse,
-    WatchStream,
+    Hub, Kinds, NO_WATCH, SharedEvent, WatchLimits, WatchRequest, WatchResponse, WatchStream,
 };
 
 /// How often a watch with `progress_notify` receives a progress notification. It is etcd's default.
@@ -122,7 +116,7 @@ pub struct Outcome<R> {
     /// The term of the response, for its header.
     pub term: Term,
     /// Memory reserved for the response, released on drop. Small responses have no reservation.
-    pub reservation: Option<Reservation>,
+    pub(crate) reservation: Option<Reservation>,
 }
 
 impl Server {
@@ -165,13 +159,13 @@ impl Server {
 
     /// Sets the time between progress notifications of a watch.
     #[must_use]
-    pub fn with_progress_interval(self, watch_progress_interval: Duration) -> Self {
+    pub(crate) fn with_progress_interval(self, watch_progress_interval: Duration) -> Self {
         Self { watch_progress_interval, ..self }
     }
 
     /// Sets the memory limit of all watches. Call this before [`watches`](Self::watches).
     #[must_use]
-    pub fn with_watch_memory(self, memory_bytes: usize) -> Self {
+    pub(crate) fn with_watch_memory(self, memory_bytes: usize) -> Self {
         let limits = WatchLimits { memory_bytes, ..WatchLimits::default() };
         Self { watches: Hub::new(self.handle.clone(), limits), ..self }
     }
@@ -212,7 +206,7 @@ impl Server {
     }
 
     /// The memory that responses share.
-    pub fn response_memory(&self) -> &ResponseMemory {
+    pub(crate) fn response_memory(&self) -> &ResponseMemory {
         &self.response_memory
     }
 

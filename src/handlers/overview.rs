@@ -45,17 +45,17 @@ const LAG_MIN: Duration = Duration::from_secs(5);
 
 /// The state of this member's contact with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerContact {
+pub(crate) struct PeerContact {
     /// The other member.
-    pub id: NodeId,
+    pub(crate) id: NodeId,
     /// Whether a connection to the peer is open and has recently delivered a message.
-    pub reached: bool,
+    pub(crate) reached: bool,
     /// The time since the peer's last message. None if no message has arrived yet.
-    pub last_contact: Option<Duration>,
+    pub(crate) last_contact: Option<Duration>,
 }
 
 /// Fetches reports from other members, and tracks the last contact with each.
-pub trait PeerReports: Send + Sync {
+pub(crate) trait PeerReports: Send + Sync {
     /// Fetches the report of `member`, and adds its new load samples to `load`. An error says why
     /// the call failed.
     fn report(
@@ -75,30 +75,30 @@ pub trait PeerReports: Send + Sync {
 
 /// A member in a [`ClusterView`].
 #[derive(Clone, Debug)]
-pub struct MemberView {
+pub(crate) struct MemberView {
     /// The member in the configuration.
-    pub member: Member,
+    pub(crate) member: Member,
     /// Its last report.
-    pub report: Option<Arc<MemberReport>>,
+    pub(crate) report: Option<Arc<MemberReport>>,
     /// The recent load that the member's clients cause.
-    pub load: LoadHistory,
+    pub(crate) load: LoadHistory,
     /// How long the member has failed to report, and why. None while it reports.
-    pub silent: Option<(Duration, String)>,
+    pub(crate) silent: Option<(Duration, String)>,
     /// Whether the member has announced its shutdown, and has not returned since.
-    pub has_stopped: bool,
+    pub(crate) has_stopped: bool,
     /// Whether the member takes several seconds to apply committed entries.
-    pub lags: bool,
+    pub(crate) lags: bool,
     /// How far the member is behind the cluster, if it is a replica.
-    pub replica_lag: Option<ReplicaLag>,
+    pub(crate) replica_lag: Option<ReplicaLag>,
 }
 
 /// The status of the cluster at one time.
 #[derive(Clone, Debug)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     /// The member that has collected this view.
-    pub by: NodeId,
+    pub(crate) by: NodeId,
     /// All members, ordered by id.
-    pub members: Vec<MemberView>,
+    pub(crate) members: Vec<MemberView>,
 }
 
 impl ClusterView {
@@ -200,7 +200,7 @@ impl Polled {
 
 /// Polls the members and publishes cluster views. Clones share the state.
 #[derive(Clone)]
-pub struct Overview(Arc<Shared>);
+pub(crate) struct Overview(Arc<Shared>);
 
 struct Shared {
     handle: Handle,
@@ -212,19 +212,19 @@ struct Shared {
 
 impl Overview {
     /// Creates an overview for the member behind `handle`, which polls the others through `peers`.
-    pub fn new(handle: Handle, peers: Arc<dyn PeerReports>) -> Self {
+    pub(crate) fn new(handle: Handle, peers: Arc<dyn PeerReports>) -> Self {
         let empty = ClusterView { by: handle.status().node_id, members: Vec::new() };
         let (views, polled) = (watch::Sender::new(Arc::new(empty)), Mutex::default());
         Self(Arc::new(Shared { handle, peers, polled, views, wanted: Notify::new() }))
     }
 
     /// The contact state of each peer that this member connects to. Makes no network calls.
-    pub fn contacts(&self) -> Vec<PeerContact> {
+    pub(crate) fn contacts(&self) -> Vec<PeerContact> {
         self.0.peers.contacts()
     }
 
     /// Subscribes to the views.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterView>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ClusterView>> {
         let views = self.0.views.subscribe();
         self.0.wanted.notify_one();
         views
@@ -275,7 +275,7 @@ impl Overview {
     }
 
     /// Collects reports, and publishes views while there are subscribers. Spawn this as a task.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut calls = FuturesUnordered::new();
         let mut changes = self.0.handle.member_registry().changes();
         loop {

@@ -19,7 +19,7 @@ use super::{Caller, Consistency, Error, ReadPermit, Reservation, Server};
 const FIRST_CHUNK_KEYS: usize = 10;
 
 /// A range being read in chunks.
-pub struct RangeStream {
+pub(crate) struct RangeStream {
     server: Server,
     caller: Caller,
     permit: ReadPermit,
@@ -36,15 +36,15 @@ pub struct RangeStream {
 
 /// A chunk of a range.
 #[derive(Debug)]
-pub struct RangeChunk {
+pub(crate) struct RangeChunk {
     /// The keys. In the last chunk, `more` and `count` are those of the whole range.
-    pub response: RangeResponse<Found>,
+    pub(crate) response: RangeResponse<Found>,
     /// Whether this is the last chunk.
-    pub last: bool,
+    pub(crate) last: bool,
     /// The term in which the chunk was read.
-    pub term: Term,
+    pub(crate) term: Term,
     /// Memory reserved for the chunk, released on drop. Small chunks have no reservation.
-    pub reservation: Option<Reservation>,
+    pub(crate) reservation: Option<Reservation>,
 }
 
 impl Server {
@@ -54,7 +54,7 @@ impl Server {
     ///
     /// [`Error`]; [`Error::StreamedSort`] and [`Error::StreamedFilter`] if the request needs the
     /// whole range at once.
-    pub async fn range_stream(
+    pub(crate) async fn range_stream(
         &self,
         caller: &Caller,
         request: RangeRequest,
@@ -94,7 +94,7 @@ impl RangeStream {
     /// # Errors
     ///
     /// [`Error`], which ends the stream.
-    pub async fn next(&mut self) -> Result<Option<RangeChunk>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<RangeChunk>, Error> {
         if self.ended {
             return Ok(None);
         }

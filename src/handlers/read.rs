@@ -14,7 +14,7 @@ use super::{ConnectionId, Error};
 
 /// Maximum number of keys examined per acquisition of the store's lock. Such a step takes tens of
 /// microseconds.
-pub const STEP_KEYS: usize = 512;
+pub(crate) const STEP_KEYS: usize = 512;
 
 /// A read of the store that runs in several short steps, and accumulates its results.
 trait Scan: Sized + Send + 'static {

@@ -34,17 +34,17 @@ use super::per_connection::PerConnection;
 use super::{ConnectionId, Error};
 
 /// The largest message that gRPC in Go, and so an etcd client, can receive.
-pub const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
+pub(crate) const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// Responses up to this size are small, and need no reservation.
-pub const SMALL_BYTES: u64 = 16 << 10;
+pub(crate) const SMALL_BYTES: u64 = 16 << 10;
 
 /// How long a request waits for the memory that its response takes.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A response is cancelled if its client reads nothing on its connection for this long. This is
 /// shorter than [`RESERVE_TIMEOUT`], so the memory is freed before waiting responses time out.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout for a stalled response whose client is still reading from the connection. Until it
 /// expires, the response keeps its memory and blocks compaction. The timeout is long, because the
@@ -59,7 +59,7 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub type Work = Box<dyn FnOnce() + Send>;
 
 /// A response on its way to a client.
-pub trait Outgoing: Send + Sync {
+pub(crate) trait Outgoing: Send + Sync {
     /// Cancels the response and frees its memory if the client has read nothing for
     /// [`STALL_TIMEOUT`]. Returns whether the response is cancelled.
     fn cancel_if_stalled(&self) -> bool;
@@ -176,7 +176,7 @@ impl ResponseMemory {
     }
 
     /// The largest size of one response.
-    pub fn bytes_max(&self) -> u64 {
+    pub(crate) fn bytes_max(&self) -> u64 {
         self.shared.bytes_max
     }
 
@@ -228,12 +228,12 @@ impl ResponseMemory {
     }
 
     /// Registers a response that is about to be sent, so that it is cancelled if it stalls.
-    pub fn track(&self, outgoing: Weak<dyn Outgoing>) {
+    pub(crate) fn track(&self, outgoing: Weak<dyn Outgoing>) {
         self.shared.in_progress.locked().push(outgoing);
     }
 
     /// The bytes that responses have reserved.
-    pub fn reserved_bytes(&self) -> u64 {
+    pub(crate) fn reserved_bytes(&self) -> u64 {
         let Budget { large, medium } = &self.shared.total;
         let free = large.available_permits() + medium.available_permits();
         self.shared.memory_bytes.saturating_sub(free as u64)
@@ -246,12 +246,12 @@ impl ResponseMemory {
 
     /// The bytes that are free for large responses.
     #[cfg(test)]
-    pub fn available_bytes(&self) -> u64 {
+    pub(crate) fn available_bytes(&self) -> u64 {
         self.shared.total.large.available_permits() as u64
     }
 
     /// Runs `work` on the background thread, or on this one if that thread's queue is full.
-    pub fn run_in_background(&self, work: Work) {
+    pub(crate) fn run_in_background(&self, work: Work) {
         use std::sync::mpsc::TrySendError;
         match self.shared.work.try_send(work) {
             Ok(()) => {}
@@ -260,7 +260,7 @@ impl ResponseMemory {
     }
 
     /// Cancels responses that their clients do not read. Never returns.
-    pub async fn cancel_stalled(self) {
+    pub(crate) async fn cancel_stalled(self) {
         loop {
             sleep_aligned(STALL_CHECK_INTERVAL).await;
             let in_progress = std::mem::take(&mut *self.shared.in_progress.locked());

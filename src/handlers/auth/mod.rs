@@ -30,9 +30,9 @@ use crate::testpoints::mutate;
 
 use super::{ConnectionId, Error, Server};
 
-pub use administration::Password;
-pub use jwt_options::{JwtError, JwtOptions};
-pub use passwords::{PasswordWork, Passwords};
+pub(crate) use administration::Password;
+pub use jwt_options::JwtOptions;
+pub(crate) use passwords::{PasswordWork, Passwords};
 pub use tokens::Tokens;
 
 use claims::Claims;
@@ -94,14 +94,14 @@ impl Caller {
 /// Proof that a read was authorized. It records the auth revision at the time of the check.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "call `ensure_still_permitted` after the read: permissions may change during it"]
-pub struct ReadPermit {
+pub(crate) struct ReadPermit {
     /// None if authentication was off.
     revision: Option<u64>,
 }
 
 /// The user who created a watch. The watch ends if this user loses permission to read its keys.
 #[derive(Clone, Debug, Default)]
-pub struct WatchOwner {
+pub(crate) struct WatchOwner {
     /// The user's name. None if the watch was created while authentication was off, by a client
     /// without a certificate.
     user: Option<Arc<str>>,
@@ -125,13 +125,13 @@ impl WatchOwner {
 impl Server {
     /// Sets how clients are authenticated.
     #[must_use]
-    pub fn with_authentication(self, tokens: Tokens, passwords: Passwords) -> Self {
+    pub(crate) fn with_authentication(self, tokens: Tokens, passwords: Passwords) -> Self {
         Self { tokens: Arc::new(tokens), passwords, ..self }
     }
 
     /// The user name of `caller`, if this member can verify it. While authentication is off,
     /// certificates can be verified, but the cluster's own tokens cannot. Locks the store.
-    pub fn verified_user(&self, caller: &Caller) -> Option<Arc<str>> {
+    pub(crate) fn verified_user(&self, caller: &Caller) -> Option<Arc<str>> {
         match self.principal_now(caller, &|_: &Store, _: &mut Principal| Ok(())) {
             Ok(Principal::Client(identity)) if !identity.user.is_empty() => Some(identity.user),
             Ok(Principal::Client(_) | Principal::Member) | Err(_) => None,
@@ -158,7 +158,7 @@ impl Server {
     /// # Errors
     ///
     /// [`Error::InvalidToken`], or [`Error::Kv`] with the reason.
-    pub async fn authorize(
+    pub(crate) async fn authorize(
         &self,
         caller: &Caller,
         access: Access<'_>,
@@ -205,7 +205,7 @@ impl Server {
     ///
     /// [`Error::Kv`] with [`OldAuthRevision`](kv::Error::OldAuthRevision). The client can try
     /// again.
-    pub fn ensure_still_permitted(&self, permit: ReadPermit) -> Result<(), Error> {
+    pub(crate) fn ensure_still_permitted(&self, permit: ReadPermit) -> Result<(), Error> {
         let now = self.handle.auth().revision();
         if now.is_none() || now == permit.revision {
             return Ok(());

@@ -18,11 +18,11 @@ use super::turns::Turns;
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Work for the threads that hash passwords.
-pub type PasswordWork = Box<dyn FnOnce() + Send>;
+pub(crate) type PasswordWork = Box<dyn FnOnce() + Send>;
 
 /// Hashes and verifies passwords.
 #[derive(Clone)]
-pub struct Passwords {
+pub(crate) struct Passwords {
     /// The channel that wakes a password hashing thread. It holds one message per queued job.
     calls: SyncSender<PasswordWork>,
     work: Arc<Mutex<Turns<PasswordWork>>>,
@@ -32,7 +32,7 @@ pub struct Passwords {
 impl Passwords {
     /// Creates a hasher. `calls` is the queue of the hashing threads. `cost` is the bcrypt cost,
     /// from 4 to 31, where each step doubles the time of a hash.
-    pub fn new(calls: SyncSender<PasswordWork>, cost: u32) -> Self {
+    pub(crate) fn new(calls: SyncSender<PasswordWork>, cost: u32) -> Self {
         Self { calls, work: Arc::new(Mutex::new(Turns::new())), cost }
     }
 

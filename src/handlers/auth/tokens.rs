@@ -23,7 +23,7 @@ pub enum Tokens {
 
 impl Tokens {
     /// Tokens signed with the cluster's secret, which expire `ttl` after their last use.
-    pub fn signed(ttl: Duration) -> Self {
+    pub(crate) fn signed(ttl: Duration) -> Self {
         Self::Signed(SignedTokens::new(ttl))
     }
 

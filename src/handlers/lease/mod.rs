@@ -20,7 +20,7 @@ use super::read::{Reader, STEP_KEYS};
 use super::response_memory::{Reservation, SMALL_BYTES};
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-pub use batcher::{LeaderCalls, LeaseAnswer, LeaseBatcher};
+pub(crate) use batcher::{LeaderCalls, LeaseAnswer, LeaseBatcher};
 
 /// How many random ids are tried for a new lease.
 const ID_TRIES: usize = 8;
@@ -33,7 +33,7 @@ const LISTED_LEASE_BYTES: u64 = 64;
 const STEP_BYTES: usize = 64 << 10;
 
 /// The minimum TTL of a lease in seconds. It equals etcd's minimum at the default election timeout.
-pub const LEASE_TTL_MIN_S: i64 = 2;
+pub(crate) const LEASE_TTL_MIN_S: i64 = 2;
 
 /// The shortest time to live that a member grants, in seconds. As in etcd, a lease must last longer
 /// than an election.
@@ -52,7 +52,7 @@ pub struct LeaseDetails {
     /// The keys in order, if they were requested.
     pub keys: Vec<Bytes>,
     /// Memory reserved for the keys, released on drop. A small list has no reservation.
-    pub reservation: Option<Reservation>,
+    pub(crate) reservation: Option<Reservation>,
 }
 
 impl Server {
@@ -140,7 +140,10 @@ impl Server {
 
     /// Returns the revision of the store, and the ids of all leases in the order in which they
     /// expire. As in etcd, this needs the permission to read the keys of all leases.
-    pub async fn lease_list(&self, caller: &Caller) -> Result<Outcome<(i64, Vec<LeaseId>)>, Error> {
+    pub(crate) async fn lease_list(
+        &self,
+        caller: &Caller,
+    ) -> Result<Outcome<(i64, Vec<LeaseId>)>, Error> {
         self.wait_for(Consistency::Linearizable).await?;
         let mut permit = self.authorize(caller, Access::Anything).await?;
         let bytes = self.handle.read_store(Store::lease_count).await as u64 * LISTED_LEASE_BYTES;

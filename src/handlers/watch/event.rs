@@ -23,7 +23,7 @@ impl SharedEvent {
 
     /// The event encoded by `encode`, with the previous state of the key if `prev_kv`. All callers
     /// must pass the same `encode`, since the result is stored.
-    pub fn encoded(&self, prev_kv: bool, encode: fn(&Event, bool) -> Bytes) -> &Bytes {
+    pub(crate) fn encoded(&self, prev_kv: bool, encode: fn(&Event, bool) -> Bytes) -> &Bytes {
         let with_before = prev_kv && self.event.prev_kv.is_some();
         self.forms[usize::from(with_before)].get_or_init(|| encode(&self.event, with_before))
     }

@@ -63,7 +63,7 @@ pub struct WatchCounts {
     /// Watches.
     pub watches: usize,
     /// Watches that are catching up from history.
-    pub behind: usize,
+    pub(crate) behind: usize,
     /// Events that were delivered to watches since the start.
     pub events: u64,
     /// Watches refused for lack of memory since the member started.

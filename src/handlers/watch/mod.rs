@@ -56,7 +56,8 @@ use crate::raft::Term;
 use super::{Caller, Error, Server, WatchOwner};
 
 pub use event::SharedEvent;
-pub use hub::{Hub, WatchCounts};
+pub use hub::Hub;
+pub(crate) use hub::WatchCounts;
 pub use stream::WatchStream;
 
 /// The id in a response that does not belong to a single watch.

@@ -121,7 +121,7 @@ impl WatchStream {
     }
 
     /// Whether the stream accepts another request. False while too many responses are unread.
-    pub fn takes_requests(&self) -> bool {
+    pub(crate) fn takes_requests(&self) -> bool {
         let bytes = QUEUE_MAX * size_of::<Item>();
         let has_room = self.bytes_max(bytes) == bytes;
         self.queue.len() < if has_room { QUEUE_MAX } else { QUEUE_SMALL_MAX }
@@ -129,12 +129,12 @@ impl WatchStream {
 
     /// How many more bytes may be queued for the client: `bytes`, or a small amount if its
     /// connection has used up its share of the memory.
-    pub fn bytes_max(&self, bytes: usize) -> usize {
+    pub(crate) fn bytes_max(&self, bytes: usize) -> usize {
         self.share.as_ref().map_or(bytes, |share| share.limit(bytes))
     }
 
     /// Counts `frame` against the connection's memory budget until it is written to the socket.
-    pub fn counted(&self, frame: Vec<u8>) -> Bytes {
+    pub(crate) fn counted(&self, frame: Vec<u8>) -> Bytes {
         match &self.share {
             Some(share) => share.counted(frame),
             None => frame.into(),
@@ -340,7 +340,7 @@ impl WatchStream {
     }
 
     /// Whether any watch is behind.
-    pub fn reads_history(&self) -> bool {
+    pub(crate) fn reads_history(&self) -> bool {
         self.parts.is_some() || !self.behind.is_empty()
     }
 
@@ -474,7 +474,7 @@ impl WatchStream {
 
     /// Measures the whole revision that is being delivered in parts, by summing `size` over its
     /// events. The second argument of `size` is the watch's `prev_kv`.
-    pub async fn measure(&mut self, size: fn(&Event, bool) -> u64) -> Result<u64, Error> {
+    pub(crate) async fn measure(&mut self, size: fn(&Event, bool) -> u64) -> Result<u64, Error> {
         let Some(parts) = &self.parts else { return Ok(0) };
         let mut reader = parts.restarted();
         let watcher = Arc::clone(&parts.watcher);
