@@ -17,7 +17,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the health of a node is not known.
 #[derive(Debug, thiserror::Error)]
-pub enum HealthCheckError {
+pub(crate) enum HealthCheckError {
     /// There is no server, or it does not speak this protocol.
     #[error("{addr} does not answer: {source}")]
     Unreachable {
@@ -37,7 +37,7 @@ pub enum HealthCheckError {
 }
 
 /// Whether the node at `addr` says that `service` is healthy.
-pub async fn health(
+pub(crate) async fn health(
     dialer: &Dialer,
     addr: &HostPort,
     service: &str,
@@ -55,7 +55,7 @@ pub async fn health(
 
 /// Whether a member, healthy or not, responds at the peer address `addr`. The name is resolved
 /// before the timeout starts, so that slow DNS does not make a running member appear absent.
-pub async fn answers(dialer: &Dialer, addr: &HostPort) -> bool {
+pub(crate) async fn answers(dialer: &Dialer, addr: &HostPort) -> bool {
     dialer.look_up(addr).await;
     match health(dialer, addr, "").await {
         Ok(_) => true,

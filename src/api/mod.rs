@@ -5,12 +5,12 @@
 //! calls an operation of [`handlers`](crate::handlers), and converts the outcome. Services have no
 //! state. `gateway` turns JSON into gRPC, `admin` serves HTTP, and `peer` serves the peer port.
 
-pub mod admin;
+pub(crate) mod admin;
 pub(crate) mod console;
 pub(crate) mod etcd;
-pub mod gateway;
+pub(crate) mod gateway;
 mod health;
-pub mod health_client;
+pub(crate) mod health_client;
 pub(crate) mod peer;
 mod pipeline;
 #[cfg(test)]
@@ -36,18 +36,18 @@ use crate::telemetry::metrics::{RpcName, Rpcs};
 use peer::membership::Guards;
 use pipeline::methods;
 
-pub use crate::net::listener::ClientConnection;
+pub(crate) use crate::net::listener::ClientConnection;
 pub use etcd::cluster::{Scheme, Schemes};
-pub use etcd::snapshot::Snapshots;
-pub use peer::registration::RequestVote;
-pub use pipeline::audit::AuditLog;
+pub(crate) use etcd::snapshot::Snapshots;
+pub(crate) use peer::registration::RequestVote;
+pub(crate) use pipeline::audit::AuditLog;
 pub(crate) use pipeline::budgets::RequestBudgets;
 pub(crate) use pipeline::forwarding::{Forwarder, Tunnels};
 pub(crate) use pipeline::http_server::{Protocols, serve_http};
 pub use pipeline::observer::CallLogs;
 pub use pipeline::origin::Names;
-pub use pipeline::router::Multiplexer;
-pub use pipeline::service::{ClientService, ClientServiceFuture};
+pub(crate) use pipeline::router::Multiplexer;
+pub use pipeline::service::ClientService;
 pub use pipeline::slow_log::SlowLog;
 
 /// The handlers' request conversion and validation, exposed for fuzzing.
@@ -94,10 +94,10 @@ pub mod bare {
 pub const VERSION: &str = "3.6.14";
 
 /// The lowest version that every member of a cluster supports.
-pub const CLUSTER_VERSION: &str = "3.6.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.6.0";
 
 /// The version of the stored data.
-pub const STORAGE_VERSION: &str = crate::backup::STORAGE_VERSION;
+pub(crate) const STORAGE_VERSION: &str = crate::backup::STORAGE_VERSION;
 
 /// Maximum size of a response message.
 const ANSWER_BYTES_MAX: usize = MESSAGE_BYTES_MAX as usize;

@@ -30,19 +30,19 @@ use crate::telemetry::metrics::{Format, HealthChecks};
 
 /// The response of `/version`.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Versions {
+pub(crate) struct Versions {
     /// The etcd version that this server emulates.
     #[serde(rename = "etcdserver")]
-    pub server: &'static str,
+    pub(crate) server: &'static str,
     /// The lowest version that every member supports.
     #[serde(rename = "etcdcluster")]
-    pub cluster: &'static str,
+    pub(crate) cluster: &'static str,
     /// The version of the stored data.
-    pub storage: &'static str,
+    pub(crate) storage: &'static str,
     /// The version of this program. etcd does not have this field, and its clients ignore unknown
     /// ones.
     #[serde(rename = "raft_node")]
-    pub node: &'static str,
+    pub(crate) node: &'static str,
 }
 
 /// The state that all handlers share.
@@ -56,7 +56,7 @@ struct Admin {
 }
 
 /// Builds the admin routes. `metrics` renders the metrics in the format that the scraper asks for.
-pub fn router(
+pub(crate) fn router(
     server: Server,
     overview: Overview,
     versions: Versions,

@@ -32,7 +32,7 @@ const SNAPSHOTS_MAX: usize = 4;
 
 /// Limits concurrent snapshots. Clones share the limit.
 #[derive(Clone)]
-pub struct Snapshots(Arc<Semaphore>);
+pub(crate) struct Snapshots(Arc<Semaphore>);
 
 impl Default for Snapshots {
     fn default() -> Self {
@@ -46,7 +46,7 @@ impl Snapshots {
     /// # Errors
     ///
     /// This member has no recent data, or too many snapshots are in progress.
-    pub fn stream(
+    pub(crate) fn stream(
         &self,
         server: &Server,
     ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + use<>, Status> {

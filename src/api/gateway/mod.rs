@@ -32,7 +32,7 @@ use tower::{Service, ServiceExt};
 use routes::{Call, Routes};
 
 /// The gRPC services, as one tower service.
-pub trait Calls:
+pub(crate) trait Calls:
     Service<
         http::Request<tonic::body::Body>,
         Response = http::Response<tonic::body::Body>,
@@ -77,7 +77,7 @@ struct Gateway<S> {
 
 /// Builds the JSON gateway's routes below `/v3/`. `calls` is the gRPC service that handles the
 /// converted requests, and `message_bytes_max` is its message size limit.
-pub fn router<S: Calls>(calls: S, message_bytes_max: usize) -> Router {
+pub(crate) fn router<S: Calls>(calls: S, message_bytes_max: usize) -> Router {
     let json_bytes_max = message_bytes_max.saturating_mul(JSON_BYTES_PER_MESSAGE_BYTE);
     let gateway = Gateway { calls, json_bytes_max };
     let serve = move |request: Request| gateway.clone().serve(request);

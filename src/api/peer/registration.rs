@@ -24,7 +24,7 @@ use super::callers::{self, has_credentials};
 use super::membership::{MembershipService, Role};
 
 /// Requests this member's vote on behalf of a candidate with an empty log.
-pub type RequestVote =
+pub(crate) type RequestVote =
     Box<dyn Fn(NodeId, Term) -> BoxFuture<'static, Result<bool, Status>> + Send + Sync>;
 
 /// Implements `proto.NodeRegistration`.

@@ -117,7 +117,7 @@ impl Multiplexer {
     }
 
     /// The largest message that a request may have.
-    pub fn message_bytes_max(&self) -> usize {
+    pub(crate) fn message_bytes_max(&self) -> usize {
         self.shared.context.decode_bytes_max()
     }
 

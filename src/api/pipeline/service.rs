@@ -104,7 +104,7 @@ impl ClientService {
     /// Sets the memory budgets of unary calls and of streams. Reports both, and the traffic of
     /// calls, in `metrics`.
     #[must_use]
-    pub fn with_memory(self, bytes: u64, metrics: &Metrics) -> Self {
+    pub(crate) fn with_memory(self, bytes: u64, metrics: &Metrics) -> Self {
         self.with_budgets(RequestBudgets::new(bytes, metrics), metrics)
     }
 

@@ -26,7 +26,7 @@ use crate::proto::{authpb, etcdserverpb as pb, v3electionpb as election};
 
 use super::{METHODS, TestServer, assert_refused, get, member, put};
 
-pub const TOKEN_TTL: Duration = Duration::from_mins(5);
+pub(crate) const TOKEN_TTL: Duration = Duration::from_mins(5);
 
 /// The lowest cost that bcrypt allows.
 const BCRYPT_COST: u32 = 4;
@@ -35,7 +35,7 @@ const USER_EMPTY: &str = "etcdserver: user name is empty";
 const DENIED: &str = "etcdserver: permission denied";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
-pub fn passwords() -> Passwords {
+pub(crate) fn passwords() -> Passwords {
     let (work, to_do) = std::sync::mpsc::sync_channel::<PasswordWork>(8);
     std::thread::spawn(move || to_do.into_iter().for_each(|work| work()));
     Passwords::new(work, BCRYPT_COST)
@@ -106,7 +106,7 @@ async fn call(
     }
 }
 
-pub async fn login(node: &TestServer, name: &str, password: &str) -> Result<String, Status> {
+pub(crate) async fn login(node: &TestServer, name: &str, password: &str) -> Result<String, Status> {
     let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
     let answer = AuthClient::new(node.client.clone()).authenticate(request).await?;
     Ok(answer.into_inner().token)
@@ -114,7 +114,7 @@ pub async fn login(node: &TestServer, name: &str, password: &str) -> Result<Stri
 
 /// Creates the users `root`, `ann` (no permissions) and `bob` (full access from `k` to `m`). Each
 /// password equals the user name.
-pub async fn with_users(node: &TestServer) {
+pub(crate) async fn with_users(node: &TestServer) {
     let mut auth = AuthClient::new(node.client.clone());
     for name in ["root", "ann", "bob"].map(str::to_owned) {
         let password = name.clone();
@@ -136,7 +136,7 @@ pub async fn with_users(node: &TestServer) {
     }
 }
 
-pub async fn enable(node: &TestServer) {
+pub(crate) async fn enable(node: &TestServer) {
     let mut auth = AuthClient::new(node.client.clone());
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("there is a root");
 }

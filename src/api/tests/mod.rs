@@ -49,10 +49,10 @@ mod watches;
 
 /// The older version of reflection.
 mod v1alpha {
-    pub use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
-    pub use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
-    pub use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
-    pub use tonic_reflection::pb::v1alpha::server_reflection_response::MessageResponse;
+    pub(crate) use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
+    pub(crate) use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
+    pub(crate) use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
+    pub(crate) use tonic_reflection::pb::v1alpha::server_reflection_response::MessageResponse;
 }
 
 const CLUSTER_ID: u64 = 0xc1;
