@@ -10,18 +10,18 @@ use super::schema;
 
 /// The content of a valid file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Content {
+pub(crate) struct Content {
     /// The last revision.
-    pub revision: i64,
+    pub(crate) revision: i64,
     /// The number of key versions, not counting deletions. A backup written by raft-node has one
     /// version per existing key.
-    pub changes: u64,
+    pub(crate) changes: u64,
     /// The number of leases.
-    pub leases: u64,
+    pub(crate) leases: u64,
     /// The number of users.
-    pub users: u64,
+    pub(crate) users: u64,
     /// The number of roles.
-    pub roles: u64,
+    pub(crate) roles: u64,
 }
 
 impl Content {
@@ -30,7 +30,7 @@ impl Content {
     /// # Errors
     ///
     /// [`Error`] if the file is damaged, or in another format.
-    pub fn check<S: Source + ?Sized>(source: &S) -> Result<Self, Error> {
+    pub(crate) fn check<S: Source + ?Sized>(source: &S) -> Result<Self, Error> {
         reader::verify(source)?;
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;

@@ -26,12 +26,12 @@ pub(crate) mod schema;
 mod tests;
 mod tree;
 
-pub use check::Content;
+pub(crate) use check::Content;
 pub(crate) use check::revision;
 pub use export::Export;
 pub(crate) use footprint::{Footprint, Size};
 pub(crate) use prefixes::largest_prefixes;
-pub use reader::{Error, Source};
+pub(crate) use reader::Error;
 pub(crate) use reader::{OnDisk, has_hash, hash};
 pub use restore::Backup;
-pub use schema::STORAGE_VERSION;
+pub(crate) use schema::STORAGE_VERSION;

@@ -47,7 +47,7 @@ pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 const DELETED: u8 = b't';
 
 /// The version of this schema.
-pub const STORAGE_VERSION: &str = "3.6.0";
+pub(crate) const STORAGE_VERSION: &str = "3.6.0";
 
 /// The newest schema version that can be read. The schema of 3.7 is the same as that of 3.6.
 const NEWEST_READABLE: (u32, u32) = (3, 7);
