@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use crate::os::sync::MutexExt;
 
-pub use super::format::segment::Point;
+pub(crate) use super::format::segment::Point;
 use super::format::segment::{ArchivedEntry, Link, RECORDS_MAX, Segment};
 
 /// The size at which a block of the buffer is closed. The buffer grows and shrinks in blocks, so
