@@ -37,7 +37,7 @@ pub enum NotHostPort {
 
 impl HostPort {
     /// The longest address, in bytes.
-    pub const BYTES_MAX: usize = 260;
+    pub(crate) const BYTES_MAX: usize = 260;
 
     /// The address as it was written.
     pub fn as_str(&self) -> &str {
@@ -100,7 +100,7 @@ pub(crate) fn without_needless_brackets(host: &str) -> &str {
 
 /// Whether `host` is a DNS name or an IP address that can be dialled. A name consists of letters,
 /// digits, `-`, `_` and `.`. Its labels must not be empty, but it may end with a dot.
-pub fn is_host(host: &str) -> bool {
+pub(crate) fn is_host(host: &str) -> bool {
     if let Some(ip) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         return ip.parse::<Ipv6Addr>().is_ok_and(|ip| !ip.is_unspecified());
     }

@@ -32,7 +32,7 @@ use crate::net::tls::Dialling;
 use names::{Addresses, Names};
 
 pub use crate::telemetry::causes::describe;
-pub use error::DialError;
+pub(crate) use error::DialError;
 pub(crate) use error::{ConnectionFailure, FailureKind};
 pub(crate) use gauge::Gauge;
 
@@ -54,7 +54,7 @@ impl Dialer {
 
     /// Replaces the system's DNS resolver.
     #[cfg(test)]
-    pub fn with_lookup<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    pub(crate) fn with_lookup<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<Addresses>> + Send + 'static,
     {
@@ -69,7 +69,7 @@ impl Dialer {
     /// Returns a dialer for the member `id`. With TLS, the server's certificate must be valid for
     /// that member.
     #[must_use]
-    pub fn to_member(&self, id: u64) -> Self {
+    pub(crate) fn to_member(&self, id: u64) -> Self {
         Self { member: Some(id), ..self.clone() }
     }
 
@@ -118,7 +118,7 @@ impl Dialer {
 
     /// Resolves the name in `addr` without a timeout, so that the next dial has the result. Use
     /// this if a slow name server must not be mistaken for an absent host.
-    pub async fn look_up(&self, addr: &HostPort) {
+    pub(crate) async fn look_up(&self, addr: &HostPort) {
         self.names.settle(addr.host()).await;
     }
 

@@ -30,7 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const NAMES_MAX: usize = 256;
 
 /// The addresses of a host, in order of preference. The ports are ignored.
-pub type Addresses = Vec<SocketAddr>;
+pub(crate) type Addresses = Vec<SocketAddr>;
 
 /// The result of a DNS lookup: at least one address, or the error.
 type Answer = Result<Addresses, String>;
@@ -45,7 +45,7 @@ type Lookup = Shared<BoxFuture<'static, Answer>>;
 
 /// A DNS resolver with one lookup per name at a time. Clones share the cache.
 #[derive(Clone)]
-pub struct Names {
+pub(crate) struct Names {
     resolver: Arc<Resolver>,
     table: Arc<Mutex<BTreeMap<String, Name>>>,
 }
@@ -73,7 +73,7 @@ impl fmt::Debug for Names {
 
 impl Names {
     /// Looks names up with `lookup`.
-    pub fn new<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    pub(crate) fn new<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<Addresses>> + Send + 'static,
     {
@@ -96,7 +96,7 @@ impl Names {
     /// # Errors
     ///
     /// Fails if no address is found in time, or if the last call of `connect` fails.
-    pub async fn reach<T, F>(
+    pub(crate) async fn reach<T, F>(
         &self,
         host: &str,
         time_limit: Duration,
@@ -136,7 +136,7 @@ impl Names {
     /// # Errors
     ///
     /// No address is found within `time_limit`.
-    pub async fn resolve(&self, host: &str, time_limit: Duration) -> io::Result<Addresses> {
+    pub(crate) async fn resolve(&self, host: &str, time_limit: Duration) -> io::Result<Addresses> {
         if let Some(address) = literal(host) {
             return Ok(vec![address]);
         }
@@ -145,7 +145,7 @@ impl Names {
     }
 
     /// Waits without a timeout until a lookup of `host` finishes. The next dial can use the result.
-    pub async fn settle(&self, host: &str) {
+    pub(crate) async fn settle(&self, host: &str) {
         if literal(host).is_none() {
             let (_, lookup) = self.look_up(host);
             drop(lookup.await);

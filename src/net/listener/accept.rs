@@ -47,7 +47,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Binds a listener to `addr`. As in Go, `0.0.0.0` and `[::]` both stand for all addresses of IPv4
 /// and, if the host has it, of IPv6.
-pub fn listen(addr: SocketAddr) -> io::Result<StdListener> {
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<StdListener> {
     let dual_stack = addr.ip().is_unspecified().then(|| bind_dual_stack(addr.port()));
     let listener = dual_stack.and_then(Result::ok).map_or_else(|| StdListener::bind(addr), Ok)?;
     // Raise the backlog. On a socket that already listens, `listen` changes nothing else.
@@ -66,7 +66,7 @@ fn bind_dual_stack(port: u16) -> io::Result<StdListener> {
 
 /// Returns the remote address in canonical form. A dual-stack socket reports an IPv4 address as
 /// `::ffff:a.b.c.d`.
-pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
+pub(crate) fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
     let mut addr = stream.peer_addr().ok()?;
     addr.set_ip(addr.ip().to_canonical());
     Some(addr)
@@ -74,7 +74,7 @@ pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
 
 /// A port's rate limits for connections and requests, and its timeouts.
 #[derive(Clone, Copy, Debug)]
-pub struct IntakeLimits {
+pub(crate) struct IntakeLimits {
     /// The limit for new connections.
     rate: Rate,
     /// How much each request deducts from a connection's allowance of HTTP/2 frames. A connection
@@ -87,7 +87,7 @@ impl IntakeLimits {
     /// The limits of the client port. It accepts up to `BACKLOG` connections at once, and then
     /// `connections_per_s`. `request_price` is so low that requests which get a response are never
     /// throttled as a flood.
-    pub fn of_clients(connections_per_s: u32, opening: Duration, unread: Duration) -> Self {
+    pub(crate) fn of_clients(connections_per_s: u32, opening: Duration, unread: Duration) -> Self {
         let ping = PingLimit { sent_after: PINGED_AFTER, reply: unread.max(PING_TIMEOUT_MIN) };
         let timeouts = Timeouts { opening, unread, ping };
         let rate = Rate { burst: BACKLOG.unsigned_abs(), per_s: connections_per_s };
@@ -96,7 +96,7 @@ impl IntakeLimits {
 
     /// The limits of the peer port. They are strict, because there are few members with few
     /// streams, and because this port's thread also runs consensus.
-    pub const PEERS: Self = Self {
+    pub(crate) const PEERS: Self = Self {
         rate: Rate { burst: 64, per_s: 100 },
         request_price: 256,
         timeouts: Timeouts::PEERS,
@@ -108,7 +108,7 @@ impl IntakeLimits {
 type DescribeConnection<I> = fn(&TcpStream, &ConnectionSlot, Option<PresentedCertificate>) -> I;
 
 /// The stream of connections to one port. `I` is the connection info for requests.
-pub struct Incoming<I> {
+pub(crate) struct Incoming<I> {
     /// The listening sockets, which are polled in round-robin order.
     listeners: Vec<(Registered, Encryption)>,
     connections: Arc<Connections>,
@@ -124,7 +124,7 @@ pub struct Incoming<I> {
 
 impl<I> Incoming<I> {
     /// The connections that `listener` accepts on `runtime`.
-    pub fn new(
+    pub(crate) fn new(
         runtime: &Runtime,
         listener: StdListener,
         connections: Connections,
@@ -179,13 +179,17 @@ impl<I> Incoming<I> {
     }
 
     /// Uses TLS if `tls` is given. `port` is the name of this port in the log.
-    pub fn with_tls(self, port: &'static str, tls: Option<tls::Port>) -> Result<Self, SystemError> {
+    pub(crate) fn with_tls(
+        self,
+        port: &'static str,
+        tls: Option<tls::Port>,
+    ) -> Result<Self, SystemError> {
         let tls = tls.map(|tls| TlsAcceptor::new(port, tls)).transpose()?;
         Ok(Self { tls: tls.map(Arc::new), ..self })
     }
 
     /// How many requests may be in progress on one connection.
-    pub fn requests_max(&self) -> u32 {
+    pub(crate) fn requests_max(&self) -> u32 {
         self.connections.requests_max()
     }
 

@@ -78,13 +78,13 @@ impl ClientConnection {
 
     /// Adds the client's address.
     #[must_use]
-    pub fn with_address(self, address: Option<SocketAddr>) -> Self {
+    pub(crate) fn with_address(self, address: Option<SocketAddr>) -> Self {
         Self { address, ..self }
     }
 
     /// Adds the client's certificate; none on a connection without TLS.
     #[must_use]
-    pub fn with_certificate(self, certificate: Option<PresentedCertificate>) -> Self {
+    pub(crate) fn with_certificate(self, certificate: Option<PresentedCertificate>) -> Self {
         Self { certificate, ..self }
     }
 
@@ -144,7 +144,7 @@ impl ClientConnection {
     }
 
     /// Returns and clears the flag that a request was refused for lack of memory.
-    pub fn take_refusal(&self) -> bool {
+    pub(crate) fn take_refusal(&self) -> bool {
         let take = |share: &Share| share.was_refused.swap(false, Ordering::Relaxed);
         take(&self.calls) | take(&self.streams)
     }
@@ -157,7 +157,7 @@ impl ClientConnection {
     }
 
     /// Counts a request as in progress until the returned guard is dropped.
-    pub fn begin_request(&self) -> RequestGuard {
+    pub(crate) fn begin_request(&self) -> RequestGuard {
         self.requests.fetch_add(1, Ordering::Relaxed);
         RequestGuard(Arc::clone(&self.requests))
     }
@@ -165,7 +165,7 @@ impl ClientConnection {
 
 /// A guard that counts one request as in progress on its connection, until the guard is dropped.
 #[derive(Debug)]
-pub struct RequestGuard(Arc<AtomicUsize>);
+pub(crate) struct RequestGuard(Arc<AtomicUsize>);
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {

@@ -27,22 +27,22 @@ const PREPARED_MAX: i32 = 65_535;
 
 /// How many connections each port may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionLimits {
+pub(crate) struct ConnectionLimits {
     /// The client port.
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// The peer port.
-    pub peers: usize,
+    pub(crate) peers: usize,
 }
 
 impl ConnectionLimits {
     /// The limits that follow from this process's file descriptor limit.
-    pub fn of_process() -> Self {
+    pub(crate) fn of_process() -> Self {
         Self::of(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
     }
 
     /// Caps the connections to the client port.
     #[must_use]
-    pub fn with_clients_max(self, max: u32) -> Self {
+    pub(crate) fn with_clients_max(self, max: u32) -> Self {
         Self { clients: self.clients.min(max as usize), ..self }
     }
 
@@ -60,7 +60,7 @@ impl ConnectionLimits {
 /// Raises the soft file descriptor limit to the hard limit. The soft limit is lower only for the
 /// sake of old programs that cannot use more than 1024. Logs the resulting connection limits, with
 /// the client port capped at `clients_max`.
-pub fn raise_descriptor_limit(clients_max: u32) {
+pub(crate) fn raise_descriptor_limit(clients_max: u32) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })

@@ -31,7 +31,7 @@ mod traffic;
 
 pub(crate) use accept::{Incoming, IntakeLimits, listen, remote_addr};
 pub(crate) use client_connection::{CONNECTION_WINDOW_BYTES, ForwardedClient, STREAM_WINDOW_BYTES};
-pub use client_connection::{ClientConnection, RequestGuard};
+pub(crate) use client_connection::{ClientConnection, RequestGuard};
 pub(crate) use connection::Connection;
 pub(crate) use connections::{ConnectionSlot, Connections};
 pub(crate) use descriptors::{ConnectionLimits, raise_descriptor_limit};

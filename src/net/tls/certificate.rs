@@ -9,7 +9,7 @@ use super::verify::{names, x509};
 
 /// The certificate of a member has the DNS name `<id>.raft-node.internal`. Such a name is never
 /// looked up: `internal` is reserved for private networks.
-pub const MEMBER_DOMAIN: &str = "raft-node.internal";
+pub(crate) const MEMBER_DOMAIN: &str = "raft-node.internal";
 
 /// A verified certificate: the other side of the connection has its private key.
 #[derive(Clone, Debug)]
@@ -57,12 +57,12 @@ impl Certificate {
     }
 
     /// The subject's common name.
-    pub fn common_name(&self) -> Option<&Arc<str>> {
+    pub(crate) fn common_name(&self) -> Option<&Arc<str>> {
         self.common_name.as_ref()
     }
 
     /// Whether the certificate is valid for this host name or IP address.
-    pub fn is_valid_for(&self, host: &str) -> bool {
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         x509::parse(&self.der).is_ok_and(|fields| names::is_valid_for(&fields, host))
     }
@@ -70,7 +70,7 @@ impl Certificate {
     /// Whether the certificate identifies the member `id`. It does if it is valid for
     /// `<id>.raft-node.internal`, or if the port requires no such name. The wildcard
     /// `*.raft-node.internal` matches all members.
-    pub fn speaks_for(&self, id: u64) -> bool {
+    pub(crate) fn speaks_for(&self, id: u64) -> bool {
         self.speaks_for_all || self.is_valid_for(&format!("{id}.{MEMBER_DOMAIN}"))
     }
 }

@@ -22,7 +22,7 @@ use super::verify::x509;
 
 /// A fault in one file, described for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub(crate) struct Fault {
     variable: String,
     file: String,
     what: String,

@@ -35,17 +35,20 @@ mod verify;
 #[cfg(feature = "sim")]
 pub mod bare;
 
-pub use certificate::{Certificate, MEMBER_DOMAIN};
+#[cfg(test)]
+pub(crate) use certificate::Certificate;
+pub(crate) use certificate::MEMBER_DOMAIN;
 pub use client::{Dialling, client_config};
 pub(crate) use client::{system_config, unverified_config};
-pub use files::{Fault, Faults};
-pub use keys::KeyError;
+pub(crate) use files::Faults;
+pub(crate) use keys::KeyError;
 pub(crate) use keys::{PublicKey, private_key};
-pub use peer_connection::{
-    Impostor, MemberStream, MemberStreams, PeerConnection, PresentedCertificate, check_member,
-};
-pub use port::{Accepting, Port, Watcher};
+pub use peer_connection::PresentedCertificate;
+pub(crate) use peer_connection::{Impostor, MemberStream, MemberStreams, PeerConnection};
+pub use port::Port;
+pub(crate) use port::Watcher;
 pub(crate) use refusal::HandshakeError;
 pub use refusal::explain;
+pub(crate) use settings::Options;
 pub(crate) use settings::{CIPHER_SUITES, CallerNames};
-pub use settings::{ClientAuth, MinVersion, Options, PeerIdentity, Role, Settings};
+pub use settings::{ClientAuth, MinVersion, PeerIdentity, Role, Settings};

@@ -73,31 +73,31 @@ impl PresentedCertificate {
 
 /// A connection to the peer port.
 #[derive(Clone, Debug, Default)]
-pub struct PeerConnection {
+pub(crate) struct PeerConnection {
     /// The address of the other side, if it is known.
-    pub address: Option<SocketAddr>,
+    pub(crate) address: Option<SocketAddr>,
     /// The certificate of the other side; none on a port without TLS.
-    pub certificate: Option<PresentedCertificate>,
+    pub(crate) certificate: Option<PresentedCertificate>,
     /// Whether this call contains the secret that the members share.
-    pub has_secret: bool,
+    pub(crate) has_secret: bool,
     /// The streams that members have opened on this connection.
-    pub member_streams: MemberStreams,
+    pub(crate) member_streams: MemberStreams,
 }
 
 /// Counts the streams that members have open on a connection. While there is one, the connection is
 /// not evicted. Clones share the count.
 #[derive(Clone, Debug, Default)]
-pub struct MemberStreams(Arc<AtomicUsize>);
+pub(crate) struct MemberStreams(Arc<AtomicUsize>);
 
 impl MemberStreams {
     /// The number of open streams.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Registers an open stream from a member. The stream counts as open until the returned guard
     /// is dropped.
-    pub fn begin(&self) -> MemberStream {
+    pub(crate) fn begin(&self) -> MemberStream {
         self.0.fetch_add(1, Ordering::Relaxed);
         MemberStream(self.clone())
     }
@@ -105,7 +105,7 @@ impl MemberStreams {
 
 /// A guard that counts one stream from a member as open, until the guard is dropped.
 #[derive(Debug)]
-pub struct MemberStream(MemberStreams);
+pub(crate) struct MemberStream(MemberStreams);
 
 impl Drop for MemberStream {
     fn drop(&mut self) {
@@ -127,7 +127,7 @@ pub struct Impostor {
 impl PeerConnection {
     /// Whether the caller has authenticated itself with a certificate or with the cluster's shared
     /// secret.
-    pub fn is_authenticated(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.demanded_certificate().is_some() || self.has_secret
     }
 
@@ -143,7 +143,7 @@ impl PeerConnection {
     /// # Errors
     ///
     /// [`Impostor`] if there is no certificate, or it is not valid for `id`.
-    pub fn check_member(&self, id: u64) -> Result<(), Impostor> {
+    pub(crate) fn check_member(&self, id: u64) -> Result<(), Impostor> {
         let Some(presented) = self.demanded_certificate() else { return Ok(()) };
         let is_valid = presented.get().is_some_and(|certificate| certificate.speaks_for(id));
         if is_valid { Ok(()) } else { Err(Impostor { member: id }) }
@@ -172,7 +172,7 @@ impl PeerConnection {
 }
 
 /// Checks that a request with these extensions comes from the member `id`.
-pub fn check_member(extensions: &Extensions, id: u64) -> Result<(), Impostor> {
+pub(crate) fn check_member(extensions: &Extensions, id: u64) -> Result<(), Impostor> {
     let connection = extensions.get::<PeerConnection>();
     connection.map_or(Ok(()), |connection| connection.check_member(id))
 }

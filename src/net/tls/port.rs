@@ -122,7 +122,7 @@ impl Port {
 
     /// The first expiry of a certificate that this port needs, its CAs' included, in seconds since
     /// 1970.
-    pub fn expires_s(&self) -> Option<i64> {
+    pub(crate) fn expires_s(&self) -> Option<i64> {
         Some(self.0.current().material.expiry()?.at_s)
     }
 
@@ -143,7 +143,7 @@ impl Port {
 
     /// Returns a fault if the current certificate is not valid yet. Clients and peers refuse the
     /// certificate until it is valid by their own clocks.
-    pub fn not_valid_yet(&self) -> Option<Faults> {
+    pub(crate) fn not_valid_yet(&self) -> Option<Faults> {
         let (from_s, _) = self.0.current().material.validity;
         (files::now_s() < from_s).then(|| files::not_valid_yet(&self.0.settings))
     }
@@ -210,7 +210,7 @@ pub struct Watcher {
 
 impl Watcher {
     /// Whether the port still exists.
-    pub fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         self.port.strong_count() > 0
     }
 

@@ -103,7 +103,7 @@ pub(crate) const CIPHER_SUITES: [&str; 6] = [
 
 /// The rarely changed TLS settings of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     /// The offered TLS 1.2 suites. As in Go, TLS 1.3 suites are not configurable.
     pub(crate) cipher_suites: Vec<&'static str>,
     pub(crate) offers_tls13: bool,

@@ -73,7 +73,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 
 /// A connection and its slot at its port. `I` is the connection info for requests.
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
-pub struct Connection<I> {
+pub(crate) struct Connection<I> {
     stream: Box<dyn ByteStream>,
     /// Detects the protocol. `None` once the protocol is known.
     opening: Option<ProtocolDetection>,

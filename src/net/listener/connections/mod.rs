@@ -62,7 +62,7 @@ const BACKPRESSURE_MS: u64 = 50;
 
 /// The connections of a port.
 #[derive(Debug)]
-pub struct Connections {
+pub(crate) struct Connections {
     log: Arc<PortLog>,
     /// How many slots there are.
     max: usize,
@@ -125,7 +125,7 @@ pub(super) struct ConnectionState {
 
 impl Connections {
     /// Creates a table with `max` slots. `port` is the port's name in the log.
-    pub fn new(port: &'static str, max: usize, counts: PortMetrics) -> Self {
+    pub(crate) fn new(port: &'static str, max: usize, counts: PortMetrics) -> Self {
         let log = Arc::new(PortLog::new(port, counts));
         Self {
             forwarded: ForwardedConnections::new(Arc::clone(&log)),
@@ -143,7 +143,7 @@ impl Connections {
     }
 
     /// The client port, with the limits that the operator has set.
-    pub fn of_clients(
+    pub(crate) fn of_clients(
         max: u32,
         per_address_max: u32,
         requests_max: u32,
@@ -391,7 +391,7 @@ impl ConnectionState {
 
 /// The slot of one connection, which is free again when this is dropped.
 #[derive(Debug)]
-pub struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     connections: Arc<Connections>,
     at: usize,
     state: Arc<ConnectionState>,
@@ -399,13 +399,13 @@ pub struct ConnectionSlot {
 
 impl ConnectionSlot {
     /// The state that tracks this connection's requests and their memory. Used at the client port.
-    pub fn client_connection(&self) -> &ClientConnection {
+    pub(crate) fn client_connection(&self) -> &ClientConnection {
         &self.state.client
     }
 
     /// Returns the counter of streams that members have open on this connection. Used at the peer
     /// port.
-    pub fn member_streams(&self) -> &MemberStreams {
+    pub(crate) fn member_streams(&self) -> &MemberStreams {
         &self.state.member_streams
     }
 
