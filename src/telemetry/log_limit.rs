@@ -15,7 +15,7 @@ const KEYS_MAX: usize = 64;
 
 /// A rate limiter that allows `burst` log lines per period for each key `K`.
 #[derive(Debug)]
-pub struct LogLimit<K> {
+pub(crate) struct LogLimit<K> {
     burst: u32,
     period: Duration,
     seen: BTreeMap<K, Seen>,
@@ -31,13 +31,13 @@ struct Seen {
 
 impl<K: Ord> LogLimit<K> {
     /// Allows `burst` lines of each kind per `period`.
-    pub const fn new(burst: u32, period: Duration) -> Self {
+    pub(crate) const fn new(burst: u32, period: Duration) -> Self {
         Self { burst, period, seen: BTreeMap::new() }
     }
 
     /// Decides whether to log an event at time `now`. If so, returns how many events with this
     /// `key` were suppressed since its last line.
-    pub fn admit(&mut self, key: K, now: Instant) -> Option<u64> {
+    pub(crate) fn admit(&mut self, key: K, now: Instant) -> Option<u64> {
         let period = self.period;
         let is_over = |seen: &Seen| now.saturating_duration_since(seen.since) >= period;
         if let Some(seen) = self.seen.get_mut(&key) {

@@ -3,8 +3,8 @@
 pub(crate) mod causes;
 pub(crate) mod condition_log;
 pub(crate) mod log_detail;
-pub mod log_limit;
+pub(crate) mod log_limit;
 pub mod metrics;
-pub mod stages;
-pub mod times;
-pub mod trace;
+pub(crate) mod stages;
+pub(crate) mod times;
+pub(crate) mod trace;

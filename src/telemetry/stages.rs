@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// The present stage of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Receiving the request from the client.
     Arrival,
     /// Waiting for write admission.
@@ -66,7 +66,7 @@ impl Stages {
 
     /// Enters `stage` at the time `at`.
     #[must_use]
-    pub fn entering(mut self, stage: Stage, at: Instant) -> Self {
+    pub(crate) fn entering(mut self, stage: Stage, at: Instant) -> Self {
         let spent = at.saturating_duration_since(self.since).as_micros();
         let total = &mut self.spent_us[self.stage as usize];
         *total = total.saturating_add(u32::try_from(spent).unwrap_or(u32::MAX));
@@ -83,43 +83,43 @@ impl Stages {
     }
 
     /// The time spent in `stage`, up to the last stage change.
-    pub fn spent(&self, stage: Stage) -> Duration {
+    pub(crate) fn spent(&self, stage: Stage) -> Duration {
         Duration::from_micros(self.spent_us[stage as usize].into())
     }
 
     /// The bytes of the request body that have been received.
-    pub fn received_bytes(&self) -> u32 {
+    pub(crate) fn received_bytes(&self) -> u32 {
         self.received_bytes
     }
 }
 
 /// The time span that a request spent in one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StageSpan {
+pub(crate) struct StageSpan {
     /// The stage.
-    pub stage: Stage,
+    pub(crate) stage: Stage,
     /// When the stage began.
-    pub began: Instant,
+    pub(crate) began: Instant,
     /// When the next stage began, or the request ended.
-    pub ended: Instant,
+    pub(crate) ended: Instant,
     /// The index of the log entry whose commit the request waited for.
-    pub entry: Option<u64>,
+    pub(crate) entry: Option<u64>,
 }
 
 /// The stages of one request, in their order.
 #[derive(Debug, Default)]
-pub struct Path(Vec<StageSpan>);
+pub(crate) struct Path(Vec<StageSpan>);
 
 impl Path {
     /// Starts recording the stages of a request that began to arrive at the time `at`.
-    pub fn begin(at: Instant) -> Self {
+    pub(crate) fn begin(at: Instant) -> Self {
         let mut path = Self::default();
         path.enter(Stage::Arrival, at);
         path
     }
 
     /// Runs `work`, and records the request stages that it enters in `self` and in `stages`.
-    pub fn during<R>(&mut self, stages: &mut Stages, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn during<R>(&mut self, stages: &mut Stages, work: impl FnOnce() -> R) -> R {
         stages.is_traced = true;
         let noted = || (stages.during(work), PATH.with(RefCell::take));
         let (done, path) = PATH.sync_scope(RefCell::new(std::mem::take(self)), noted);
@@ -128,7 +128,7 @@ impl Path {
     }
 
     /// Ends the request at the time `at`, and returns its spans.
-    pub fn end(mut self, at: Instant) -> Vec<StageSpan> {
+    pub(crate) fn end(mut self, at: Instant) -> Vec<StageSpan> {
         self.leave(at);
         self.0
     }
@@ -149,17 +149,17 @@ impl Path {
 }
 
 /// Records that this task's request enters `stage` now.
-pub fn enter(stage: Stage) {
+pub(crate) fn enter(stage: Stage) {
     change(|stages| stages.passing(stage, Instant::now()));
 }
 
 /// Records that this task's request entered `stage` at the time `at`.
-pub fn enter_at(stage: Stage, at: Instant) {
+pub(crate) fn enter_at(stage: Stage, at: Instant) {
     change(|stages| stages.passing(stage, at));
 }
 
 /// Records that this task's request is committed, as the entry at `index`.
-pub fn committed_at(index: u64) {
+pub(crate) fn committed_at(index: u64) {
     change(|stages| {
         if stages.is_traced {
             update_path(|path| {
@@ -173,7 +173,7 @@ pub fn committed_at(index: u64) {
 }
 
 /// Records that `bytes` more of the body have arrived.
-pub fn received(bytes: usize) {
+pub(crate) fn received(bytes: usize) {
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     change(|stages| Stages {
         received_bytes: stages.received_bytes.saturating_add(bytes),

@@ -15,9 +15,9 @@ use crate::os::sync::MutexExt;
 pub struct ArchiveReport {
     /// The start of the newest gap-free period that can be restored. None before the first base
     /// snapshot.
-    pub restorable_from_ms: Option<u64>,
+    pub(crate) restorable_from_ms: Option<u64>,
     /// The archive contains every write that was made before this time.
-    pub restorable_to_ms: Option<u64>,
+    pub(crate) restorable_to_ms: Option<u64>,
     /// How long writes have been waiting to be archived. A follower may overstate this, since it
     /// learns of an upload up to 12 upload intervals late.
     pub lag_ms: u64,
@@ -33,7 +33,7 @@ pub struct ArchiveReport {
     /// Whether the last verification replayed the data, rather than only checking checksums.
     pub is_replayed: bool,
     /// The interval between two verifications of the archive.
-    pub verify_interval_ms: u64,
+    pub(crate) verify_interval_ms: u64,
 }
 
 impl ArchiveReport {

@@ -10,12 +10,12 @@ use prometheus_client::registry::Registry;
 #[derive(Clone, Debug, Default)]
 pub struct BackupMetrics {
     /// The backup interval in seconds; 0 if backups are off.
-    pub interval_seconds: Gauge<f64, AtomicU64>,
+    pub(crate) interval_seconds: Gauge<f64, AtomicU64>,
     /// The Unix time in seconds of the last backup that was written and verified; 0 if there is
     /// none.
-    pub last_success_timestamp_seconds: Gauge,
+    pub(crate) last_success_timestamp_seconds: Gauge,
     /// The file size of the last successful backup.
-    pub last_size_bytes: Gauge<u64, AtomicU64>,
+    pub(crate) last_size_bytes: Gauge<u64, AtomicU64>,
     /// Failed backups, and failures to remove old backups.
     pub failures: Counter,
 }

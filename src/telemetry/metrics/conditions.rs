@@ -11,7 +11,7 @@ use super::Labels;
 
 /// The gauges of the conditions.
 #[derive(Debug, Default)]
-pub struct ConditionMetrics {
+pub(crate) struct ConditionMetrics {
     pub(crate) disk_hung: Gauge,
     findings: Family<Labels, Gauge>,
     alarms: Family<Labels, Gauge>,
@@ -75,13 +75,13 @@ impl ConditionMetrics {
     }
 
     /// Sets the number of raised alarms of the kind `alarm`.
-    pub fn set_alarms(&self, alarm: &'static str, count: usize) {
+    pub(crate) fn set_alarms(&self, alarm: &'static str, count: usize) {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         self.alarms.get_or_create(&vec![("alarm", alarm.to_owned())]).set(count);
     }
 
     /// Sets the expiry time of the certificate of `port`.
-    pub fn set_certificate_expiry(&self, port: &'static str, since_1970_s: i64) {
+    pub(crate) fn set_certificate_expiry(&self, port: &'static str, since_1970_s: i64) {
         self.certificates.get_or_create(&vec![("port", port.to_owned())]).set(since_1970_s);
     }
 

@@ -29,7 +29,7 @@ fn bucket(took_ns: u64) -> usize {
 
 /// A snapshot of a histogram of call durations.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Durations([u64; BUCKETS]);
+pub(crate) struct Durations([u64; BUCKETS]);
 
 impl Default for Durations {
     fn default() -> Self {
@@ -47,18 +47,18 @@ impl Durations {
 
     /// The calls counted since `earlier`, an older snapshot of the same histogram.
     #[must_use]
-    pub fn since(&self, earlier: &Self) -> Self {
+    pub(crate) fn since(&self, earlier: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at].saturating_sub(earlier.0[at])))
     }
 
     /// The number of calls.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.iter().sum()
     }
 
     /// The quantile `share`, from 0 to 1, interpolated within its bucket. The result is capped at
     /// the last bound, and is zero if there are no calls.
-    pub fn quantile(&self, share: f64) -> Duration {
+    pub(crate) fn quantile(&self, share: f64) -> Duration {
         let calls = self.count();
         if calls == 0 {
             return Duration::ZERO;
@@ -96,7 +96,7 @@ impl Durations {
 
 /// Counts durations by bucket, from any thread.
 #[derive(Debug)]
-pub struct DurationCounts([AtomicU64; BUCKETS]);
+pub(crate) struct DurationCounts([AtomicU64; BUCKETS]);
 
 impl Default for DurationCounts {
     fn default() -> Self {
@@ -106,12 +106,12 @@ impl Default for DurationCounts {
 
 impl DurationCounts {
     /// Records a duration of `took_ns` nanoseconds.
-    pub fn observe(&self, took_ns: u64) {
+    pub(crate) fn observe(&self, took_ns: u64) {
         self.0[bucket(took_ns)].fetch_add(1, Ordering::Relaxed);
     }
 
     /// The counts so far.
-    pub fn read(&self) -> Durations {
+    pub(crate) fn read(&self) -> Durations {
         Durations(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)))
     }
 }

@@ -9,7 +9,7 @@ pub struct LeaseMetrics {
     /// Lease grants that this member has applied.
     pub granted: Counter,
     /// Lease revocations and expiries that this member has applied.
-    pub revoked: Counter,
+    pub(crate) revoked: Counter,
     /// Leases kept alive by this member, as a leader.
     pub renewed: Counter,
 }

@@ -37,23 +37,23 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 pub use archive::{ArchiveMetrics, ArchiveReport};
-pub use backups::BackupMetrics;
+pub(crate) use backups::BackupMetrics;
 pub(crate) use clients::{ClientTraffic, HealthChecks};
-pub use conditions::ConditionMetrics;
+pub(crate) use conditions::ConditionMetrics;
 pub(crate) use delays::DelayMetrics;
-pub use durations::{DurationCounts, Durations};
-pub use leases::LeaseMetrics;
-pub use peers::{PeerTraffic, Peers};
-pub use rpc::{RpcCall, RpcKind, RpcName, Rpcs};
-pub use store::StoreMetrics;
+pub(crate) use durations::{DurationCounts, Durations};
+pub(crate) use leases::LeaseMetrics;
+pub(crate) use peers::{PeerTraffic, Peers};
+pub(crate) use rpc::{RpcCall, RpcKind, RpcName, Rpcs};
+pub(crate) use store::StoreMetrics;
 pub(crate) use tasks::{Task, TaskMetrics};
-pub use text::Format;
-pub use traces::TraceMetrics;
-pub use watches::WatchMetrics;
+pub(crate) use text::Format;
+pub(crate) use traces::TraceMetrics;
+pub(crate) use watches::WatchMetrics;
 
 /// Log lines that were dropped or could not be written. Process-wide, like the log: lines may be
 /// lost before a node exists.
-pub static LOG_LINES_LOST: LazyLock<Counter> = LazyLock::new(Counter::default);
+pub(crate) static LOG_LINES_LOST: LazyLock<Counter> = LazyLock::new(Counter::default);
 
 /// The time above which applying a batch counts as slow, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
@@ -62,11 +62,11 @@ const SLOW_APPLY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub struct Constants {
     /// This member's id, as etcd's tools print it.
-    pub server_id: String,
+    pub(crate) server_id: String,
     /// The etcd version that this member is compatible with.
-    pub server_version: &'static str,
+    pub(crate) server_version: &'static str,
     /// The lowest `server_version` among all members.
-    pub cluster_version: &'static str,
+    pub(crate) cluster_version: &'static str,
 }
 
 /// A cluster's version as etcd shows it outside `/version`: `3.6` for `3.6.0`.
@@ -110,7 +110,7 @@ impl Collector for Untyped {
 }
 
 /// Sets `counter` to a `count` that another component maintains.
-pub fn mirror(counter: &Counter, count: u64) {
+pub(crate) fn mirror(counter: &Counter, count: u64) {
     counter.inner().store(count, Ordering::Relaxed);
 }
 
@@ -136,29 +136,29 @@ pub struct PortMetrics {
     /// Open connections.
     pub open: Gauge,
     /// Idle connections evicted for new ones.
-    pub evicted: Counter,
+    pub(crate) evicted: Counter,
     /// Connections closed because the process was near its memory limit.
-    pub shed: Counter,
+    pub(crate) shed: Counter,
     /// Connections refused because the port was full.
     pub refused: Counter,
     /// Connections refused by the limit per address.
-    pub refused_per_address: Counter,
+    pub(crate) refused_per_address: Counter,
     /// Connections closed because their client exceeded a time limit.
-    pub timed_out: Counter,
+    pub(crate) timed_out: Counter,
     /// Connections closed for abusive headers.
-    pub headers_refused: Counter,
+    pub(crate) headers_refused: Counter,
     /// Connections closed for an error or a limit of HTTP itself.
-    pub protocol_errors: Counter,
+    pub(crate) protocol_errors: Counter,
     /// HTTP/1 connections closed because they were idle.
-    pub idle_closed: Counter,
+    pub(crate) idle_closed: Counter,
     /// Calls ended because their client stopped sending or reading.
-    pub calls_timed_out: Counter,
+    pub(crate) calls_timed_out: Counter,
     /// Attempts to accept that failed.
     pub failed: Counter,
     /// How often the port paused accepting connections because of its rate limit.
-    pub held_back: Counter,
+    pub(crate) held_back: Counter,
     /// How often the port paused reading from a connection that flooded it with frames.
-    pub paused: Counter,
+    pub(crate) paused: Counter,
 }
 
 impl PortMetrics {
@@ -199,7 +199,7 @@ pub struct Metrics {
     pub(crate) delays: DelayMetrics,
     pub(crate) tasks: TaskMetrics,
     /// The traffic with each peer, as of the scrape.
-    pub peer_traffic: Arc<Peers>,
+    pub(crate) peer_traffic: Arc<Peers>,
     /// The watch metrics, updated at each scrape.
     pub watches: WatchMetrics,
     /// The store's operation counts, as of the scrape.
@@ -211,44 +211,44 @@ pub struct Metrics {
     /// The archive.
     pub archive: ArchiveMetrics,
     /// Traces of requests.
-    pub traces: TraceMetrics,
+    pub(crate) traces: TraceMetrics,
     /// The metrics of alarms, certificates and replica lag, updated at each scrape.
-    pub conditions: ConditionMetrics,
+    pub(crate) conditions: ConditionMetrics,
     /// 1 while a leader is known.
     pub has_leader: Gauge,
     /// 1 while this member leads.
-    pub is_leader: Gauge,
+    pub(crate) is_leader: Gauge,
     /// 1 while this member is a learner.
     pub is_learner: Gauge,
     /// Leader changes seen, including the first election.
-    pub leader_changes: Counter,
+    pub(crate) leader_changes: Counter,
     /// The highest committed index.
-    pub committed_index: Counter,
+    pub(crate) committed_index: Counter,
     /// The highest applied index.
-    pub applied_index: Counter,
+    pub(crate) applied_index: Counter,
     /// In-flight proposals of this member's clients.
-    pub proposals_pending: Gauge,
+    pub(crate) proposals_pending: Gauge,
     /// Proposals of this member's clients that failed.
-    pub proposals_failed: Counter,
+    pub(crate) proposals_failed: Counter,
     /// The term.
     pub term: Gauge,
     /// The shortest election timeout in force.
-    pub election_timeout_seconds: Gauge<f64, AtomicU64>,
+    pub(crate) election_timeout_seconds: Gauge<f64, AtomicU64>,
     /// How long the cluster had no leader that could commit. Recorded whenever this member becomes
     /// leader.
-    pub write_gap_seconds: Histogram,
+    pub(crate) write_gap_seconds: Histogram,
     /// How long `fdatasync` of the log took.
-    pub wal_fsync_seconds: Histogram,
+    pub(crate) wal_fsync_seconds: Histogram,
     /// The durations of `wal_fsync_seconds`, in finer buckets for the console.
-    pub wal_fsyncs: DurationCounts,
+    pub(crate) wal_fsyncs: DurationCounts,
     /// How long applying a batch took.
-    pub apply_seconds: Histogram,
+    pub(crate) apply_seconds: Histogram,
     /// Batches that took long to apply.
-    pub slow_applies: Counter,
+    pub(crate) slow_applies: Counter,
     /// The store's size in bytes, including history.
-    pub db_size_bytes: Gauge<u64, AtomicU64>,
+    pub(crate) db_size_bytes: Gauge<u64, AtomicU64>,
     /// The store's size in bytes, including history but not allocated space that is unused.
-    pub db_size_in_use_bytes: Gauge<u64, AtomicU64>,
+    pub(crate) db_size_in_use_bytes: Gauge<u64, AtomicU64>,
     /// The data size past which writes are refused, in bytes.
     pub quota_bytes: Gauge<u64, AtomicU64>,
     /// The store's revision.
@@ -258,18 +258,18 @@ pub struct Metrics {
     /// The number of existing keys, read at each scrape.
     pub keys: Gauge,
     /// Free space on the disk of the data directory, in bytes.
-    pub disk_free_bytes: Gauge<u64, AtomicU64>,
+    pub(crate) disk_free_bytes: Gauge<u64, AtomicU64>,
     /// 1 while writes that add data are refused because the disk is full.
-    pub disk_full: Gauge,
+    pub(crate) disk_full: Gauge,
     /// The number of corruptions in the data directory that would prevent a start, as of the last
     /// scrub.
-    pub disk_damages: Gauge,
+    pub(crate) disk_damages: Gauge,
     /// 1 while apply is halted at an entry that this release does not understand.
-    pub apply_halted: Gauge,
+    pub(crate) apply_halted: Gauge,
     /// Local snapshots that this member has written.
     pub snapshots_saved: Counter,
     /// How long writing a local snapshot took.
-    pub snapshot_save_seconds: Histogram,
+    pub(crate) snapshot_save_seconds: Histogram,
     /// Connections on the client port.
     pub clients: PortMetrics,
     /// The memory metrics of unary requests on the client port.
@@ -528,13 +528,13 @@ impl Metrics {
     }
 
     /// Records the duration of one `fdatasync` of the log.
-    pub fn observe_wal_fsync(&self, took: Duration) {
+    pub(crate) fn observe_wal_fsync(&self, took: Duration) {
         self.wal_fsync_seconds.observe(took.as_secs_f64());
         self.wal_fsyncs.observe(took.as_nanos() as u64);
     }
 
     /// Records a round-trip time to `peer`.
-    pub fn observe_round_trip(&self, peer: u64, took: Duration) {
+    pub(crate) fn observe_round_trip(&self, peer: u64, took: Duration) {
         self.round_trip_seconds.get_or_create(&to(peer)).observe(took.as_secs_f64());
     }
 
@@ -544,7 +544,7 @@ impl Metrics {
     }
 
     /// Records the duration of applying one batch.
-    pub fn observe_apply(&self, took: Duration) {
+    pub(crate) fn observe_apply(&self, took: Duration) {
         self.apply_seconds.observe(took.as_secs_f64());
         if took > SLOW_APPLY {
             self.slow_applies.inc();

@@ -15,26 +15,26 @@ use crate::os::sync::MutexExt;
 
 /// The connectivity and traffic totals of one peer.
 #[derive(Clone, Debug)]
-pub struct PeerTraffic {
+pub(crate) struct PeerTraffic {
     /// The peer's id, as etcd's tools print it.
-    pub id: String,
+    pub(crate) id: String,
     /// Whether the peer is reachable from this member.
-    pub reached: bool,
+    pub(crate) reached: bool,
     /// The time since the peer's last message. None if no message has arrived yet.
-    pub last_contact: Option<Duration>,
+    pub(crate) last_contact: Option<Duration>,
     /// Lost connections to the peer.
-    pub losses: u64,
+    pub(crate) losses: u64,
     /// Bytes sent to the peer.
-    pub sent_bytes: u64,
+    pub(crate) sent_bytes: u64,
     /// Bytes received from the peer.
-    pub received_bytes: u64,
+    pub(crate) received_bytes: u64,
     /// Messages to the peer that were dropped.
-    pub send_failures: u64,
+    pub(crate) send_failures: u64,
 }
 
 /// The traffic metrics of all peers, read at each scrape.
 #[derive(Debug, Default)]
-pub struct Peers {
+pub(crate) struct Peers {
     local_id: String,
     traffic: Mutex<Vec<PeerTraffic>>,
 }
@@ -45,7 +45,7 @@ impl Peers {
     }
 
     /// Replaces the traffic totals of all peers.
-    pub fn set(&self, traffic: Vec<PeerTraffic>) {
+    pub(crate) fn set(&self, traffic: Vec<PeerTraffic>) {
         *self.traffic.locked() = traffic;
     }
 }

@@ -135,7 +135,7 @@ impl Rpcs {
     }
 
     /// The durations of the calls that have ended, of all methods that `is_wanted` accepts.
-    pub fn durations(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
+    pub(crate) fn durations(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
         let mut durations = Durations::default();
         for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {
             durations.add(&counts.took());
@@ -199,7 +199,7 @@ impl RpcCall {
     }
 
     /// When the call began.
-    pub fn began(&self) -> Instant {
+    pub(crate) fn began(&self) -> Instant {
         self.began
     }
 

@@ -10,11 +10,11 @@ pub struct StoreMetrics {
     /// Puts.
     pub puts: Counter,
     /// Deletions.
-    pub deletes: Counter,
+    pub(crate) deletes: Counter,
     /// Reads.
     pub ranges: Counter,
     /// Transactions of more than one operation.
-    pub txns: Counter,
+    pub(crate) txns: Counter,
 }
 
 impl StoreMetrics {

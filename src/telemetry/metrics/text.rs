@@ -12,7 +12,7 @@ pub enum Format {
 
 impl Format {
     /// Chooses the format by the `Accept` header.
-    pub fn accepted(accept: Option<&str>) -> Self {
+    pub(crate) fn accepted(accept: Option<&str>) -> Self {
         let accept = accept.unwrap_or_default();
         let open_metrics = quality(accept, "application/openmetrics-text");
         if open_metrics > 0.0 && open_metrics >= quality(accept, "text/plain") {
@@ -23,7 +23,7 @@ impl Format {
     }
 
     /// The content type of the response.
-    pub const fn content_type(self) -> &'static str {
+    pub(crate) const fn content_type(self) -> &'static str {
         match self {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",

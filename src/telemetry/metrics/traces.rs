@@ -5,11 +5,11 @@ use prometheus_client::registry::Registry;
 
 /// Counts of exported and lost traces.
 #[derive(Clone, Debug, Default)]
-pub struct TraceMetrics {
+pub(crate) struct TraceMetrics {
     /// Traces that the collector accepted.
-    pub sent: Counter,
+    pub(crate) sent: Counter,
     /// Traces that the collector did not accept, or that were dropped from a full queue.
-    pub lost: Counter,
+    pub(crate) lost: Counter,
 }
 
 impl TraceMetrics {

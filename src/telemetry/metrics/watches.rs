@@ -14,7 +14,7 @@ pub struct WatchMetrics {
     /// Watches.
     pub watches: Gauge,
     /// Watches that read history, since they began in the past or did not keep up.
-    pub behind: Gauge,
+    pub(crate) behind: Gauge,
     /// Events handed to watches.
     pub events: Counter,
     /// Watches that were refused because watch memory was exhausted.

@@ -30,10 +30,11 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_PERIOD: Duration = Duration::from_mins(10);
 
 /// Asks all members, including this one, when they wrote and applied the entries at these indexes.
-pub type AskMembers = Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes>> + Send + Sync>;
+pub(crate) type AskMembers =
+    Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes>> + Send + Sync>;
 
 /// Sends traces to a collector.
-pub struct Exporter {
+pub(crate) struct Exporter {
     jobs: mpsc::Receiver<Job>,
     reporter: Reporter,
     ask: AskMembers,
@@ -44,7 +45,7 @@ pub struct Exporter {
 impl Exporter {
     /// Creates an exporter and its tracer. The sampling ratio, in parts per million, applies to
     /// calls without a trace context.
-    pub fn with_tracer(
+    pub(crate) fn with_tracer(
         samples_per_million: u32,
         reporter: Reporter,
         ask: AskMembers,
@@ -56,7 +57,7 @@ impl Exporter {
     }
 
     /// Exports to `collector` until all tracers are dropped. Spawn this as a task.
-    pub async fn run(mut self, collector: Channel) {
+    pub(crate) async fn run(mut self, collector: Channel) {
         let mut collector = TraceServiceClient::new(collector);
         while let Some((batch, flushed)) = self.next_batch().await {
             if !batch.is_empty() {

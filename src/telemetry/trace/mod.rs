@@ -26,8 +26,8 @@ use crate::telemetry::stages::{Path, StageSpan, Stages};
 
 use context::Caller;
 
-pub use exporter::{AskMembers, Exporter};
-pub use spans::{MemberTimes, Reporter};
+pub(crate) use exporter::{AskMembers, Exporter};
+pub(crate) use spans::{MemberTimes, Reporter};
 
 /// Maximum number of finished calls queued for the exporter.
 const QUEUE_MAX: usize = 1024;

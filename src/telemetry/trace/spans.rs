@@ -22,20 +22,20 @@ use super::{Call, Traced};
 
 /// One member's report of when it wrote and applied log entries.
 #[derive(Clone, Debug)]
-pub struct MemberTimes {
+pub(crate) struct MemberTimes {
     /// The member's name.
-    pub member: String,
+    pub(crate) member: String,
     /// When the member wrote and applied each entry.
-    pub entries: Vec<EntryTime>,
+    pub(crate) entries: Vec<EntryTime>,
 }
 
 /// The resource attributes that identify the member which exports the spans.
 #[derive(Clone, Debug)]
-pub struct Reporter {
+pub(crate) struct Reporter {
     /// The name of the cluster (`service.name`).
-    pub service: String,
+    pub(crate) service: String,
     /// The name of this member (`service.instance.id`).
-    pub member: String,
+    pub(crate) member: String,
 }
 
 /// Builds the export request for a batch of calls that this member served, with all members' spans.
