@@ -83,13 +83,13 @@ pub struct Outcome {
     pub last: Position,
     pub members: Vec<Successor>,
     /// A checksum that identifies the imported store. Earlier releases do not record it.
-    pub store_checksum: Option<u32>,
+    pub(crate) store_checksum: Option<u32>,
 }
 
 /// The raft-node member that replaces an etcd member in a migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
-    pub etcd_id: u64,
+    pub(crate) etcd_id: u64,
     pub id: NonZeroU64,
     pub address: String,
     pub is_learner: bool,

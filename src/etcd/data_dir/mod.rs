@@ -51,7 +51,8 @@ use roster::Roster;
 use snapshot::Snapshot;
 use wal::Segments;
 
-pub use agreement::{Offer, Outcome, Successor};
+pub(crate) use agreement::Successor;
+pub use agreement::{Offer, Outcome};
 pub(crate) use agreement::{Turn, is_outvoted};
 pub(crate) use database::History;
 pub use members::Member;
