@@ -10,7 +10,7 @@ use super::known_members::KnownMembers;
 use super::misplaced;
 use super::pod::ChosenMember;
 
-pub use super::misplaced::Misplaced;
+pub(crate) use super::misplaced::Misplaced;
 
 /// Everything that a start finds on disk. The default describes a new machine.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +18,7 @@ pub struct Description {
     pub own: Directory,
     pub import: ImportFiles,
     /// etcd's files where the settings do not expect them.
-    pub misplaced: Option<Misplaced>,
+    pub(crate) misplaced: Option<Misplaced>,
     /// In a pod: the member id and the initial members that are recorded on the volume.
     pub owner: Option<ChosenMember>,
     /// The member list that the previous start saved. Only `raft-node etcd` saves one.

@@ -38,29 +38,29 @@ pub struct Directory {
     pub fence: Option<Fence>,
     pub damage: Option<Damage>,
     /// Whether a member has ever opened the directory.
-    pub is_used: bool,
+    pub(crate) is_used: bool,
     /// Whether the log has entries after the initial entry of a new cluster.
     pub has_history: bool,
     /// Whether a client write arrived after the node decided to fence the directory, but before the
     /// node stopped.
-    pub has_late_writes: bool,
+    pub(crate) has_late_writes: bool,
     /// The fingerprint of the backup from which the directory was restored.
-    pub restored_from: Option<u64>,
+    pub(crate) restored_from: Option<u64>,
     /// Whether a restore from the archive has begun, and has left its temporary backup file here.
-    pub has_staged_backup: bool,
+    pub(crate) has_staged_backup: bool,
     /// Whether a confirmation code for `RAFT_FORCE_NEW_CLUSTER` was ever printed here.
-    pub has_force_nonce: bool,
+    pub(crate) has_force_nonce: bool,
     /// In a pod: the member's id, once the member has learned of its removal from the cluster.
     pub removed: Option<NodeId>,
     /// In a pod: the UID hash of the last pod in which the member had a leader.
-    pub served_in: u64,
+    pub(crate) served_in: u64,
 }
 
 /// The content of a [`storage::Error::Corrupt`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Damage {
     pub path: PathBuf,
-    pub offset_bytes: u64,
+    pub(crate) offset_bytes: u64,
     pub what: String,
 }
 
@@ -126,23 +126,23 @@ impl Directory {
 
 /// The replayed log of a data directory.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub(crate) struct Log {
     /// Whether the directory has no vote, no entry and no snapshot.
-    pub is_blank: bool,
-    pub last: EntryId,
+    pub(crate) is_blank: bool,
+    pub(crate) last: EntryId,
     /// The revision of the store, without the entries that are not known to be committed.
-    pub revision: i64,
-    pub members: Configuration,
+    pub(crate) revision: i64,
+    pub(crate) members: Configuration,
     /// The cluster that this member created with `RAFT_FORCE_NEW_CLUSTER`, if any.
-    pub forced: Option<NewCluster>,
+    pub(crate) forced: Option<NewCluster>,
     /// How many confirmed attempts to force a new cluster were refused since the last success.
-    pub refusals: u64,
+    pub(crate) refusals: u64,
     /// When the confirmation code was printed ([`storage::FORCE_NONCE`]). Zero if no code was
     /// printed, or if it has expired.
-    pub nonce: u64,
+    pub(crate) nonce: u64,
     /// The current cluster id. After `RAFT_FORCE_NEW_CLUSTER` it differs from the original id.
-    pub cluster_id: u64,
-    pub lineage: Lineage,
+    pub(crate) cluster_id: u64,
+    pub(crate) lineage: Lineage,
 }
 
 impl Log {

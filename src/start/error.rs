@@ -81,7 +81,7 @@ impl From<replay::Error> for StartError {
 
 impl StartError {
     /// Whether this member has lost its data, and must rejoin the cluster.
-    pub fn is_loss(&self) -> bool {
+    pub(crate) fn is_loss(&self) -> bool {
         matches!(
             self,
             Self::Storage(storage::Error::Corrupt { .. })

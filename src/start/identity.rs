@@ -17,13 +17,13 @@ pub struct Identity {
     /// The advertised peer address.
     pub address: HostPort,
     /// Whether the member replaces an etcd process. See [`is_launched`].
-    pub is_launched: bool,
+    pub(crate) is_launched: bool,
     /// The initial members. Empty for a member that was added later.
     pub peers: Vec<Peer>,
     /// The peer addresses to which a join request is sent.
     pub join: Vec<HostPort>,
     /// The peer addresses of all other members that are known without the log, each once.
-    pub others: Vec<HostPort>,
+    pub(crate) others: Vec<HostPort>,
     /// The cluster id derived from the cluster token and `peers` alone. A restore, an import or a
     /// forced new cluster does not affect it.
     pub plain_cluster_id: u64,
@@ -119,7 +119,7 @@ pub struct Bootstrap {
 
 impl Bootstrap {
     /// The cluster that results from importing etcd's data.
-    pub fn imported(outcome: &Outcome) -> Self {
+    pub(crate) fn imported(outcome: &Outcome) -> Self {
         let mut first = Configuration::default();
         for member in &outcome.members {
             let set = if member.is_learner { &mut first.learners } else { &mut first.voters };

@@ -26,11 +26,11 @@ pub(in crate::start) struct StartFacts {
     pub backup_hash: Option<u64>,
     pub round: Round,
     /// The time since 1970.
-    pub unix_time: Duration,
+    pub(crate) unix_time: Duration,
     /// How long the current startup phase has been waiting.
-    pub waited: Duration,
+    pub(crate) waited: Duration,
     /// Whether this phase has completed a [`Step::Listen`].
-    pub has_listened: bool,
+    pub(crate) has_listened: bool,
 }
 
 /// The progress of the second startup phase, which finds the member's cluster.
@@ -38,20 +38,20 @@ pub(in crate::start) struct StartFacts {
 pub(in crate::start) struct Search {
     /// Whether a lost directory may be rebuilt. False if a calling program blocks on the start,
     /// because a rebuild can wait for ever.
-    pub may_rebuild: bool,
+    pub(crate) may_rebuild: bool,
     /// The cluster that has accepted a [`ClusterAct::Join`].
-    pub joined: Option<Bootstrap>,
+    pub(crate) joined: Option<Bootstrap>,
     /// The restore plan. Set by [`ClusterAct::ReadBackup`].
-    pub plan: Option<Plan>,
+    pub(crate) plan: Option<Plan>,
     /// Whether [`ClusterAct::Record`] has written the restore plan to the data directory.
-    pub is_plan_recorded: bool,
+    pub(crate) is_plan_recorded: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(in crate::start) struct Decision<A> {
-    pub step: Step<A>,
+    pub(crate) step: Step<A>,
     /// Warnings for the operator. The driver logs each only once per phase.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The next step of a start. `A` is the type of the actions that are specific to one phase.

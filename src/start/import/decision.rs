@@ -16,17 +16,17 @@ pub struct ImportFacts {
     /// The cluster id in the import record in the member's data directory.
     pub own: Found,
     /// The record beside etcd's files.
-    pub marker: Found,
+    pub(crate) marker: Found,
     /// The cluster id in the member's data directory.
     pub directory: Found,
     /// Whether `RAFT_RESTORE` is set.
     pub names_backup: bool,
     /// Whether etcd's directory has data, but no record of an earlier import.
-    pub has_unmarked_data: bool,
+    pub(crate) has_unmarked_data: bool,
     /// Whether the import was interrupted: the member has written its record, but not the data.
-    pub is_unfinished: bool,
+    pub(crate) is_unfinished: bool,
     /// Whether etcd's last log entry differs from the one in the import record.
-    pub has_etcd_run_again: bool,
+    pub(crate) has_etcd_run_again: bool,
     /// Whether etcd's database was replaced after the import. Either `member/` holds a different
     /// database, or `member/` was moved aside and a new one with data has appeared.
     pub is_replaced: bool,

@@ -46,9 +46,9 @@ pub(crate) use copy::crossed;
 pub use install::EtcdDirectory;
 pub(super) use install::install;
 pub(crate) use install::{OpenCopy, load, snapshot_index};
-pub use record::ImportRecord;
+pub(crate) use record::ImportRecord;
 pub(crate) use record::marker_path;
-pub use responder::Responder;
+pub(crate) use responder::Responder;
 pub use stale::EtcdFiles;
 pub(crate) use stale::store_checksum;
 pub(super) use stale::{began_empty, note_in};
@@ -60,7 +60,7 @@ pub struct ImportFiles {
     /// The import record from the member's directory, or else the copy in etcd's directory.
     pub record: Option<ImportRecord>,
     /// Why a record cannot be read.
-    pub unreadable: Option<String>,
+    pub(crate) unreadable: Option<String>,
 }
 
 impl ImportFiles {

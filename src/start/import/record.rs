@@ -35,7 +35,7 @@ pub struct ImportRecord {
     pub(super) database_checksum: Option<u32>,
     /// Whether etcd's files were moved away. If so, any files found there later are new.
     #[serde(default)]
-    pub is_retired: bool,
+    pub(crate) is_retired: bool,
     pub outcome: Outcome,
 }
 

@@ -21,16 +21,16 @@ use crate::testpoints::mutate;
 
 /// The member that a volume belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VolumeOwner {
+pub(crate) struct VolumeOwner {
     /// Its id.
-    pub id: NodeId,
+    pub(crate) id: NodeId,
     /// The number of initial members, or 0 if this member joined later.
-    pub initial_members: u64,
+    pub(crate) initial_members: u64,
 }
 
 /// The state of a pod's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Volume {
+pub(crate) enum Volume {
     /// No member has opened the directory.
     Empty,
     /// The pod's data directory is empty, but another pod is known to have data.
@@ -56,7 +56,11 @@ impl Volume {
     /// the pod's UID hash, or `None` once the pod has stopped waiting for its deletion.
     ///
     /// Returns `None` if the directory has data, but no file says which member owns them.
-    pub fn of(own: &Directory, recorded: Option<VolumeOwner>, uid: Option<u64>) -> Option<Self> {
+    pub(crate) fn of(
+        own: &Directory,
+        recorded: Option<VolumeOwner>,
+        uid: Option<u64>,
+    ) -> Option<Self> {
         if let Some(id) = own.removed {
             return Some(Self::Removed { id, is_same_pod: Some(own.served_in) == uid });
         }
@@ -79,19 +83,19 @@ impl Volume {
     }
 
     /// Whether the pod has never had data, nor learned of data on another pod.
-    pub fn is_new(self) -> bool {
+    pub(crate) fn is_new(self) -> bool {
         matches!(self, Self::Empty | Self::Unused(_))
     }
 
     /// Whether this pod reports "no data" when other pods ask.
-    pub fn is_empty(self) -> bool {
+    pub(crate) fn is_empty(self) -> bool {
         !matches!(self, Self::Data(_) | Self::Removed { .. })
     }
 }
 
 /// The answer of another pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The pod is down, or has data but does not run as a member.
     Silence,
     /// The pod has no history.
@@ -104,7 +108,7 @@ pub enum Answer {
 
 /// The members of a cluster, as one of them knows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Roster {
+pub(crate) struct Roster {
     committed: EntryId,
     /// The members that run in pods of this set, by ordinal.
     pods: BTreeMap<u64, NodeId>,
@@ -116,7 +120,7 @@ pub struct Roster {
 impl Answer {
     /// Classifies a pod by its survey `report`. `ordinal_of` maps an address to a pod ordinal of
     /// this `StatefulSet`.
-    pub fn of(report: &Report, ordinal_of: impl Fn(&str) -> Option<u64>) -> Self {
+    pub(crate) fn of(report: &Report, ordinal_of: impl Fn(&str) -> Option<u64>) -> Self {
         if !report.has_history() {
             return Self::Empty;
         }
@@ -135,27 +139,27 @@ impl Answer {
 
 /// The inputs of the decision for a starting pod.
 #[derive(Clone, Copy, Debug)]
-pub struct PodFacts<'a> {
+pub(crate) struct PodFacts<'a> {
     /// The pod's ordinal in its `StatefulSet`.
-    pub ordinal: u64,
+    pub(crate) ordinal: u64,
     /// The state of the pod's data directory.
-    pub volume: Volume,
+    pub(crate) volume: Volume,
     /// The lowest ordinal of the set.
-    pub first: u64,
+    pub(crate) first: u64,
     /// How many pods form a new cluster, counted from `first`. Their member ids begin at 1.
-    pub initial_replicas: u64,
+    pub(crate) initial_replicas: u64,
     /// How many pods must be empty for a new cluster to form.
-    pub formation: Formation,
+    pub(crate) formation: Formation,
     /// Whether the shared settings list this pod, so that empty pods ask it before forming a
     /// cluster.
-    pub is_awaited: bool,
+    pub(crate) is_awaited: bool,
     /// The answers of the other pods, by ordinal.
-    pub answers: &'a BTreeMap<u64, Answer>,
+    pub(crate) answers: &'a BTreeMap<u64, Answer>,
 }
 
 /// What a pod does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// Start as the member that the volume records.
     Resume(VolumeOwner),
     /// Move any old directory aside, and start empty as this initial or joining member.
@@ -181,7 +185,7 @@ pub enum Wait {
 }
 
 /// Decides which member a starting pod runs, or what it waits for.
-pub fn decide(facts: PodFacts) -> Decision {
+pub(crate) fn decide(facts: PodFacts) -> Decision {
     let PodFacts { ordinal, volume, answers, .. } = facts;
     let rosters = answers.values().filter_map(|answer| match answer {
         Answer::Serving(roster) => Some(roster),

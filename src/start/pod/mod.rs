@@ -16,8 +16,8 @@ use crate::storage;
 use super::error::StartError;
 use super::file_system::FileSystem;
 
-pub use decision::{Answer, Decision, PodFacts, Roster, Volume, VolumeOwner, Wait, decide};
-pub use volume::ChosenMember;
+pub(crate) use decision::{Answer, Decision, PodFacts, Volume, VolumeOwner, Wait, decide};
+pub(crate) use volume::ChosenMember;
 pub(super) use volume::derive_secret;
 pub(crate) use volume::{BITNAMI_RECORD, check_layout, derives_secret, may_write};
 

@@ -10,7 +10,7 @@ use crate::raft::NodeId;
 use crate::testpoints::mutate;
 
 /// An upper bound on how long the cluster's DNS caches an address, which is usually 30 s.
-pub const DNS_CACHE_MAX: Duration = Duration::from_secs(40);
+pub(crate) const DNS_CACHE_MAX: Duration = Duration::from_secs(40);
 
 /// A member that runs in a pod of the set.
 #[derive(Clone, Copy, Debug)]

@@ -37,7 +37,7 @@ pub struct ChosenMember {
     /// The member's id. `None` if the id comes from an import of etcd's data.
     pub id: Option<NonZeroU64>,
     /// The initial members. Empty if this member joined later.
-    pub initial_members: Vec<Peer>,
+    pub(crate) initial_members: Vec<Peer>,
 }
 
 impl ChosenMember {
