@@ -26,6 +26,6 @@ pub use outcome::answer;
 pub use path_argument::local_path;
 
 /// Runs `raft-node inspect` with these arguments.
-pub fn inspect(arguments: &[&str]) -> ExitCode {
+pub(crate) fn inspect(arguments: &[&str]) -> ExitCode {
     run(&["inspect"].iter().chain(arguments).map(OsString::from).collect::<Vec<_>>())
 }

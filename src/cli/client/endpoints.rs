@@ -8,7 +8,7 @@ pub struct ParsedEndpoint {
     /// The address to dial.
     pub address: HostPort,
     /// Whether the scheme asks for TLS. None without a scheme.
-    pub is_https: Option<bool>,
+    pub(crate) is_https: Option<bool>,
 }
 
 /// Reads `HOST:PORT`, with or without a scheme.

@@ -23,8 +23,8 @@ use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 
 use access::{Keepalive, Security};
 
-pub use access::Access;
-pub use endpoints::{ParsedEndpoint, parse_endpoint, parse_endpoints};
+pub(crate) use access::Access;
+pub use endpoints::{parse_endpoint, parse_endpoints};
 pub use flags::{Connection, TlsFlags, variable};
 
 /// The delay before the next endpoint is tried in parallel with the earlier ones.
