@@ -104,7 +104,6 @@ mod unused;
 mod workers;
 
 pub use check::check;
-pub use node::Node;
 pub use run::run;
 pub(crate) use stop::Shutdown;
 pub(crate) use supervisor::{GRACEFUL, Presence, State, Supervisor};

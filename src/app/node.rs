@@ -49,7 +49,7 @@ pub(super) const COMPLETIONS_MAX: usize = 1024;
 pub(super) const TUNNELS_MAX: usize = 16;
 
 /// A running node.
-pub struct Node {
+pub(crate) struct Node {
     pub(super) handle: Handle,
     stop_reason: watch::Receiver<Option<StopReason>>,
     metrics: Arc<Metrics>,
@@ -329,12 +329,12 @@ impl Node {
     }
 
     /// The handle to send requests to the node.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 
     /// The metrics of the node.
-    pub fn metrics(&self) -> &Arc<Metrics> {
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 }

@@ -50,7 +50,7 @@ pub(crate) enum Shutdown {
 impl Node {
     /// Stops the node gracefully. Clients get up to `grace`, and the archive and the node's threads
     /// may take a few seconds more. Threads that still hang after that end with the process.
-    pub fn stop(self, grace: Duration) {
+    pub(crate) fn stop(self, grace: Duration) {
         self.end(Shutdown::Graceful(grace));
     }
 
