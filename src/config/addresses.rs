@@ -21,11 +21,11 @@ const PUBLISHED_BYTES_MAX: usize = 512;
 
 /// An address, and how it is served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint<A> {
+pub(crate) struct Endpoint<A> {
     /// The address.
-    pub address: A,
+    pub(crate) address: A,
     /// Whether the address is served with TLS, using the client port's certificate.
-    pub tls: bool,
+    pub(crate) tls: bool,
 }
 
 impl Endpoint<PathBuf> {

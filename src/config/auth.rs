@@ -22,21 +22,21 @@ const STANDARD_OUTPUT: &str = "-";
 
 /// The settings for logins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authentication {
+pub(crate) struct Authentication {
     /// The bcrypt cost. Each step doubles the time to hash a password (`RAFT_BCRYPT_COST`).
-    pub bcrypt_cost: u32,
+    pub(crate) bcrypt_cost: u32,
     /// How long a token is valid after its last use, in milliseconds (`RAFT_AUTH_TOKEN_TTL_MS`).
-    pub token_ttl_ms: u64,
+    pub(crate) token_ttl_ms: u64,
     /// The kind of tokens (`RAFT_AUTH_TOKEN`).
-    pub token: TokenKind,
+    pub(crate) token: TokenKind,
     /// The destination of the audit log, which has a line for each administrative call
     /// (`RAFT_AUDIT_LOG`).
-    pub audit_log: Option<AuditLog>,
+    pub(crate) audit_log: Option<AuditLog>,
 }
 
 /// The kind of token that a login returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TokenKind {
+pub(crate) enum TokenKind {
     /// A token that the cluster signs with its own key.
     Simple,
     /// A JSON Web Token.
@@ -54,7 +54,7 @@ pub enum TokenKind {
 
 /// Where the audit log goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuditLog {
+pub(crate) enum AuditLog {
     /// To the standard output.
     StandardOutput,
     /// To the end of a file.
@@ -63,7 +63,7 @@ pub enum AuditLog {
 
 /// The password with which a new cluster turns authentication on. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]
-pub enum RootPassword {
+pub(crate) enum RootPassword {
     /// `RAFT_ROOT_PASSWORD`.
     Text(String),
     /// `RAFT_ROOT_PASSWORD_FILE`.

@@ -14,13 +14,13 @@ const KEEP_MAX: u64 = 10_000;
 
 /// The settings for scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backups {
+pub(crate) struct Backups {
     /// The directory for the backups (`RAFT_BACKUP_DIR`).
-    pub dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Milliseconds between two backups of one member (`RAFT_BACKUP_INTERVAL_MS`).
-    pub interval_ms: u64,
+    pub(crate) interval_ms: u64,
     /// The number of backups kept for each member (`RAFT_BACKUP_KEEP`).
-    pub keep: usize,
+    pub(crate) keep: usize,
 }
 
 /// Reads the backup settings. Returns `None` if `RAFT_BACKUP_DIR` is unset or a value is invalid.

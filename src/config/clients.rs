@@ -13,26 +13,26 @@ const TIMEOUT_MS: RangeInclusive<u64> = 1000..=60 * 60 * 1000;
 
 /// The limits of the client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClientLimits {
+pub(crate) struct ClientLimits {
     /// Maximum number of connections (`RAFT_CLIENT_CONNECTIONS_MAX`).
-    pub connections: u32,
+    pub(crate) connections: u32,
     /// Maximum number of connections from one address (`RAFT_CLIENT_CONNECTIONS_PER_ADDRESS`).
-    pub connections_per_address: u32,
+    pub(crate) connections_per_address: u32,
     /// Maximum number of connections accepted per second (`RAFT_CLIENT_CONNECTIONS_PER_S`).
-    pub connections_per_s: u32,
+    pub(crate) connections_per_s: u32,
     /// Requests in progress on one connection (`RAFT_CLIENT_REQUESTS_PER_CONNECTION`).
-    pub requests_per_connection: u32,
+    pub(crate) requests_per_connection: u32,
     /// Memory in bytes for the calls in progress, and the same amount for streams
     /// (`RAFT_REQUEST_MEMORY_BYTES`).
-    pub request_memory_bytes: u64,
+    pub(crate) request_memory_bytes: u64,
     /// Memory in bytes for all watches (`RAFT_WATCH_MEMORY_BYTES`).
-    pub watch_memory_bytes: usize,
+    pub(crate) watch_memory_bytes: usize,
     /// The time limit for the first bytes of a connection, in milliseconds
     /// (`RAFT_CLIENT_OPENING_TIMEOUT_MS`).
-    pub opening_timeout_ms: u64,
+    pub(crate) opening_timeout_ms: u64,
     /// The timeout for a client that has stopped reading, in milliseconds
     /// (`RAFT_CLIENT_UNREAD_TIMEOUT_MS`).
-    pub unread_timeout_ms: u64,
+    pub(crate) unread_timeout_ms: u64,
 }
 
 /// Reads the limits of the client port. `largest_bytes` is the maximum size of a request.

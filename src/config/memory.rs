@@ -26,14 +26,14 @@ const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 40;
 
 /// How much memory the process may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryLimit {
+pub(crate) struct MemoryLimit {
     bytes: Option<u64>,
     is_quota_set: bool,
 }
 
 impl MemoryLimit {
     /// The limit, if there is one.
-    pub fn bytes(self) -> Option<u64> {
+    pub(crate) fn bytes(self) -> Option<u64> {
         self.bytes
     }
 

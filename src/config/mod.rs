@@ -46,18 +46,19 @@ use crate::net::address::HostPort;
 
 use environment::Environment;
 
-pub use addresses::Endpoint;
-pub use auth::{AuditLog, Authentication, RootPassword, TokenKind};
-pub use backups::Backups;
-pub use clients::ClientLimits;
+pub(crate) use addresses::Endpoint;
+pub(crate) use auth::{AuditLog, Authentication, RootPassword, TokenKind};
+pub(crate) use backups::Backups;
+pub(crate) use clients::ClientLimits;
 pub use fault::{Fault, Faults};
-pub use memory::MemoryLimit;
+pub(crate) use memory::MemoryLimit;
 pub use node::Config;
-pub use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
-pub use traces::Traces;
-pub use usage::{USAGE, help};
-pub use value::{AutoCompaction, LogFormat};
-pub use variables::{VARIABLES, Variable};
+pub(crate) use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
+pub(crate) use traces::Traces;
+pub(crate) use usage::USAGE;
+pub(crate) use value::{AutoCompaction, LogFormat};
+pub use variables::VARIABLES;
+pub(crate) use variables::Variable;
 
 pub(crate) use addresses::Sockets;
 #[cfg(feature = "archive")]
@@ -73,7 +74,7 @@ pub(crate) use usage::{USUAL, reference};
 pub(crate) use value::{parse_duration, switch};
 
 /// The prefix of every variable's name.
-pub const PREFIX: &str = "RAFT_";
+pub(crate) const PREFIX: &str = "RAFT_";
 
 /// An initial member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -22,7 +22,7 @@ const STATE_DIGITS: usize = 8;
 
 /// When empty initial members form a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BootstrapPolicy {
+pub(crate) enum BootstrapPolicy {
     /// A new cluster forms once a majority of the initial members runs, provided that none of them
     /// has reached a member with data.
     Majority,
@@ -43,7 +43,7 @@ pub(super) fn bootstrap(reader: &mut Reader) -> Option<BootstrapPolicy> {
 
 /// The request to continue a cluster that has lost its majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ForceNewCluster {
+pub(crate) enum ForceNewCluster {
     /// The value `true`: the member prints a confirmation code and exits.
     Unconfirmed,
     /// This member continues alone.

@@ -12,14 +12,14 @@ const MILLION: u64 = 1_000_000;
 
 /// The collector of traces, and the sampling rate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Traces {
+pub(crate) struct Traces {
     /// The collector (`RAFT_TRACING_ADDRESS`).
-    pub address: HostPort,
+    pub(crate) address: HostPort,
     /// The sampling rate for requests without a trace context
     /// (`RAFT_TRACING_SAMPLES_PER_MILLION`).
-    pub samples_per_million: u32,
+    pub(crate) samples_per_million: u32,
     /// The service name in traces (`RAFT_TRACING_SERVICE_NAME`).
-    pub service_name: String,
+    pub(crate) service_name: String,
 }
 
 /// Reads the tracing settings. Returns `None` if no collector is set or a value is invalid.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::{PREFIX, VARIABLES, Variable};
 
 /// The forms of the command line, one per line.
-pub const USAGE: &str = "\
+pub(crate) const USAGE: &str = "\
 usage: raft-node                     runs a node, configured by RAFT_* variables and by no flag
        raft-node etcd [FLAGS]        runs a node with etcd's flags; so does the name `etcd`
        raft-node health [service]    checks the node that runs here
@@ -68,7 +68,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
 ];
 
 /// The usage, every variable with its default, and the exit codes.
-pub fn help() -> String {
+pub(crate) fn help() -> String {
     format!("{USAGE}\n\n{}", reference())
 }
 

@@ -29,7 +29,7 @@ const UNITS: [(&str, u64); 4] =
 
 /// How a log line is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     /// Human-readable text.
     Text,
     /// One JSON object per line, for machines.
@@ -38,7 +38,7 @@ pub enum LogFormat {
 
 /// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AutoCompaction {
+pub(crate) enum AutoCompaction {
     /// Keep all history until a client compacts it.
     Off,
     /// Keep the history for this long.

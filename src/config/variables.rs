@@ -11,7 +11,7 @@ pub struct Variable {
     pub(super) fixed: Option<&'static str>,
     pub(super) kind: Kind,
     /// The description, with the unit.
-    pub meaning: &'static str,
+    pub(crate) meaning: &'static str,
 }
 
 /// The normalisation of a value before it is parsed.
