@@ -430,7 +430,7 @@ pub(crate) use mutate;
 
 /// Records that this path was taken.
 #[inline]
-pub fn mark(mark: Mark) {
+pub(crate) fn mark(mark: Mark) {
     #[cfg(feature = "sim")]
     if ENABLED {
         live::HITS.with_borrow_mut(|hits| *hits.entry(mark).or_default() += 1);
@@ -440,7 +440,7 @@ pub fn mark(mark: Mark) {
 
 /// Whether this bug is enabled on this thread. Always false in production builds.
 #[inline]
-pub fn mutant(mutant: Mutant) -> bool {
+pub(crate) fn mutant(mutant: Mutant) -> bool {
     #[cfg(feature = "sim")]
     if ENABLED {
         return live::MUTANT.get() == Some(mutant);

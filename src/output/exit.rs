@@ -7,32 +7,32 @@ use crate::storage;
 use super::log;
 
 /// The node was stopped by a signal, or removed from the cluster.
-pub const CLEAN: u8 = 0;
+pub(crate) const CLEAN: u8 = 0;
 /// The result of `raft-node health` for a node that is not healthy.
-pub const UNHEALTHY: u8 = 1;
+pub(crate) const UNHEALTHY: u8 = 1;
 /// A command found something that needs the operator's attention. For example, `raft-node etcd
 /// --check` has concerns about a start, or an undo could not write some keys.
 pub(crate) const NEEDS_ATTENTION: u8 = 1;
 /// A port is in use, or its address is not on this machine yet. A later start may succeed, for
 /// example once the previous process has exited.
-pub const PORT_UNAVAILABLE: u8 = 69;
+pub(crate) const PORT_UNAVAILABLE: u8 = 69;
 /// A bug: an assertion failed, or the data on the disk are intact and yet invalid.
 pub const BUG: u8 = 70;
 /// The disk failed, or its data are damaged or out of date.
-pub const DISK: u8 = 74;
+pub(crate) const DISK: u8 = 74;
 /// The disk is full. The node can start again once space is freed.
-pub const DISK_FULL: u8 = 75;
+pub(crate) const DISK_FULL: u8 = 75;
 /// The configuration is wrong. Nothing was started.
 pub const CONFIGURATION: u8 = 78;
 
 /// The exit code for `error`.
-pub fn of_storage(error: &storage::Error) -> u8 {
+pub(crate) fn of_storage(error: &storage::Error) -> u8 {
     if error.is_full() { DISK_FULL } else { DISK }
 }
 
 /// Logs `why` regardless of the log level, and exits at once, so that no further request is
 /// acknowledged.
-pub fn fatal(code: u8, why: &str) -> ! {
+pub(crate) fn fatal(code: u8, why: &str) -> ! {
     if tracing::enabled!(tracing::Level::ERROR) {
         error!(exit_code = code, "{why}");
     } else {

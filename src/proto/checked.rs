@@ -22,7 +22,7 @@ const SEAL_BYTES: usize = 5;
 const SCRATCH_BYTES_MAX: usize = 512 << 10;
 
 /// Appends a message and its checksum to `bytes`.
-pub fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
+pub(crate) fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
     let from = bytes.len();
     bytes.reserve(message.encoded_len() + SEAL_BYTES);
     message.encode_raw(bytes);
@@ -32,7 +32,7 @@ pub fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
 }
 
 /// Verifies the checksum in `bytes`, and decodes the message.
-pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
+pub(crate) fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
     let length = bytes.len().checked_sub(SEAL_BYTES).ok_or("the message has no checksum")?;
     let mut seal = bytes.split_off(length);
     let (tag, sum) = (seal.get_u8(), seal.get_u32_le());
@@ -50,7 +50,7 @@ pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
 
 /// The codec of the generated clients and servers.
 #[derive(Clone, Debug)]
-pub struct Checked<T, U>(PhantomData<(T, U)>);
+pub(crate) struct Checked<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Checked<T, U> {
     fn default() -> Self {
@@ -79,7 +79,7 @@ where
 
 /// Encodes messages, and appends their checksums.
 #[derive(Debug)]
-pub struct CheckedEncoder<T> {
+pub(crate) struct CheckedEncoder<T> {
     scratch: Vec<u8>,
     message: PhantomData<T>,
 }
@@ -101,7 +101,7 @@ impl<T: Message> Encoder for CheckedEncoder<T> {
 
 /// Verifies the checksums of messages, and decodes them.
 #[derive(Debug)]
-pub struct CheckedDecoder<U>(PhantomData<U>);
+pub(crate) struct CheckedDecoder<U>(PhantomData<U>);
 
 impl<U: Message + Default> Decoder for CheckedDecoder<U> {
     type Item = U;

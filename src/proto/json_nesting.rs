@@ -5,7 +5,7 @@
 
 /// Tracks the nesting depth of braces and brackets in a stream of JSON bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Nesting {
+pub(crate) struct Nesting {
     depth: usize,
     in_string: bool,
     escaped: bool,
@@ -13,7 +13,7 @@ pub struct Nesting {
 
 impl Nesting {
     /// Consumes the next byte. An unmatched closing bracket is ignored.
-    pub fn follow(&mut self, byte: u8) {
+    pub(crate) fn follow(&mut self, byte: u8) {
         match byte {
             _ if self.escaped => self.escaped = false,
             b'\\' if self.in_string => self.escaped = true,
@@ -26,7 +26,7 @@ impl Nesting {
     }
 
     /// Whether the next byte is outside of all objects and arrays.
-    pub fn is_outside(&self) -> bool {
+    pub(crate) fn is_outside(&self) -> bool {
         self.depth == 0
     }
 }

@@ -4,10 +4,10 @@
 //! the modules in files of their own are written by hand. `transport::decode` validates the
 //! messages of peers, and `api` those of clients.
 
-pub mod checked;
+pub(crate) mod checked;
 pub(crate) mod frame;
-pub mod json_nesting;
-pub mod timeout;
+pub(crate) mod json_nesting;
+pub(crate) mod timeout;
 
 /// The `proto.NodeRegistration` service, whose original definition is kept unchanged.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
@@ -89,7 +89,7 @@ pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
 pub(crate) const TOKEN_KEY: &str = "raft-cluster-token";
 
 /// The services of the peer port, encoded for reflection.
-pub const PEER_DESCRIPTORS: &[u8] =
+pub(crate) const PEER_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/peer_descriptors.bin"));
 
 /// The services of the client port, encoded for reflection.

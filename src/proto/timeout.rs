@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 /// The header that contains the timeout.
-pub const TIMEOUT_HEADER: &str = "grpc-timeout";
+pub(crate) const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// Reads the value of the header: up to eight digits and a unit. None if it is malformed.
-pub fn parse_timeout(text: &str) -> Option<Duration> {
+pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     const SECONDS_PER_MINUTE: u64 = 60;
     const SECONDS_PER_HOUR: u64 = 60 * SECONDS_PER_MINUTE;
     const DIGITS_MAX: usize = 8;
