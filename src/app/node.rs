@@ -22,7 +22,6 @@ use crate::start::capacity::quota;
 use crate::start::listeners::{ClientListeners, listen_for_peers};
 use crate::start::security::Security;
 use crate::storage::RealDisk;
-use crate::telemetry::metrics::Metrics;
 
 use super::early_server::EarlyServer;
 use super::host::Host;
@@ -52,7 +51,6 @@ pub(super) const TUNNELS_MAX: usize = 16;
 pub(crate) struct Node {
     pub(super) handle: Handle,
     stop_reason: watch::Receiver<Option<StopReason>>,
-    metrics: Arc<Metrics>,
     pub(super) clients: Clients,
     /// Clones of the client listeners. They keep the port open while the member restarts its node
     /// with a rebuilt directory.
@@ -276,7 +274,6 @@ impl Assembly<'_> {
         Ok(Node {
             handle,
             stop_reason,
-            metrics,
             clients,
             spare_listeners,
             consensus,
@@ -331,11 +328,6 @@ impl Node {
     /// The handle to send requests to the node.
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
-    }
-
-    /// The metrics of the node.
-    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
-        &self.metrics
     }
 }
 

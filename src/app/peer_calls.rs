@@ -121,7 +121,7 @@ impl PeerReports for CallsByTransport {
         let calls = self.0.get().cloned();
         Box::pin(async move {
             let calls = calls.ok_or("this member is starting")?;
-            let reply = calls.report_with_metadata(member, load.latest_ms()).await;
+            let reply = calls.report(member, load.latest_ms()).await;
             let (metadata, mut reply, _) =
                 reply.map_err(|status| status.message().to_owned())?.into_parts();
             load.add_counted(std::mem::take(&mut reply.samples).into_iter().map(load_sample));

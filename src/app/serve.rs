@@ -461,7 +461,7 @@ fn start_batchers(
     let (reads, queued_reads) = mpsc::channel(REQUESTS_MAX);
     let (commands, queued_commands) = mpsc::channel(REQUESTS_MAX);
     let delays = metrics.delays.clone();
-    runtime.spawn(read_batcher::run_counting(queued_reads, handle.requests(), delays));
+    runtime.spawn(read_batcher::run(queued_reads, handle.requests(), delays));
     runtime.spawn(proposal_batcher::run(queued_commands, handle.requests()));
     runtime.spawn(reply_batcher::run(replies));
     handle.clone().with_read_batcher(reads).with_proposal_batcher(commands)

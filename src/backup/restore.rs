@@ -154,7 +154,7 @@ impl Backup {
             let gone = KeyValue { key: key.into(), mod_revision: revision, ..KeyValue::default() };
             keys.insert(sub, &gone);
         }
-        LiveSnapshot::with_history(revision, revision, keys, &leases, &auth)
+        LiveSnapshot::new(revision, revision, keys, &leases, &auth)
     }
 }
 

@@ -16,16 +16,8 @@ mod pod_check;
 mod preview;
 pub mod revert;
 
-use std::ffi::OsString;
-use std::process::ExitCode;
-
 pub(crate) use check::check;
 pub use command_line::{run, version};
 pub use completions::completions;
 pub use outcome::answer;
 pub use path_argument::local_path;
-
-/// Runs `raft-node inspect` with these arguments.
-pub(crate) fn inspect(arguments: &[&str]) -> ExitCode {
-    run(&["inspect"].iter().chain(arguments).map(OsString::from).collect::<Vec<_>>())
-}

@@ -45,15 +45,6 @@ pub(crate) struct Sockets {
     pub(super) is_tcp_advertised: bool,
 }
 
-impl Sockets {
-    pub(super) const NONE: Self = Self {
-        listen: Vec::new(),
-        advertised: Vec::new(),
-        is_tcp_served: true,
-        is_tcp_advertised: true,
-    };
-}
-
 pub(super) struct Listen {
     pub(super) peers: SocketAddr,
     pub(super) more_peers: Vec<SocketAddr>,

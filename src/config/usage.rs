@@ -67,11 +67,6 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Set by the chart and the manifests", &["POD_", "BOOTSTRAP_SHARED"]),
 ];
 
-/// The usage, every variable with its default, and the exit codes.
-pub(crate) fn help() -> String {
-    format!("{USAGE}\n\n{}", reference())
-}
-
 /// Every variable, by group, and the exit codes.
 pub(crate) fn reference() -> String {
     let mut text = String::new();
@@ -123,7 +118,7 @@ mod tests {
 
     #[test]
     fn help_names_every_variable_once_and_every_exit_code() {
-        let help = help();
+        let help = format!("{USAGE}\n\n{}", reference());
         for variable in &VARIABLES {
             let entry = format!("\n  {} (", variable.name);
             assert_eq!(help.matches(&entry).count(), 1, "{} needs a group", variable.name);

@@ -145,12 +145,9 @@ fn keeps_up(due: Option<i64>, before: i64, after: i64) -> bool {
 
 impl Server {
     /// Compacts according to `retention` while this member leads. Never returns.
-    pub(crate) async fn compact_automatically(self, retention: Retention) {
-        self.compact_and_report(retention, |_| ()).await;
-    }
-
-    /// Like [`Self::compact_automatically`], and calls `succeeded` after each interval in which
-    /// compaction keeps up. The argument is the time within which it should do so again.
+    ///
+    /// Calls `succeeded` after each interval in which compaction keeps up. The argument is the time
+    /// within which it should do so again.
     pub(crate) async fn compact_and_report(
         self,
         retention: Retention,

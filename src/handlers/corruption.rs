@@ -44,12 +44,7 @@ pub(crate) enum Divergence {
 
 impl Server {
     /// Takes part in hash checks. While this member leads, it also starts a check every `interval`,
-    /// if one is given. Returns when this member's data differs from the majority's.
-    pub(crate) async fn compare_data(self, interval: Option<Duration>) {
-        self.wait_for_divergence(interval).await;
-    }
-
-    /// Like [`compare_data`](Self::compare_data), and returns the evidence.
+    /// if one is given. Returns the evidence once this member's data differs from the majority's.
     pub(crate) async fn wait_for_divergence(&self, interval: Option<Duration>) -> Divergence {
         let (mut began, mut local_report) = (Instant::now(), None);
         loop {

@@ -8,8 +8,8 @@
 //! connections fill their shares one after another, they hold about `(1 + ln n) * shared_bytes`.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -28,7 +28,6 @@ pub(crate) struct FairBudget {
 #[derive(Debug, Default)]
 pub(crate) struct Share {
     bytes: AtomicUsize,
-    pub(super) was_refused: AtomicBool,
 }
 
 impl Share {
@@ -69,7 +68,6 @@ impl FairBudget {
     pub(crate) fn take(&self, share: &Share, bytes: usize) -> Result<(), Exhausted> {
         if !self.has_room(share, bytes) {
             self.refused.inc();
-            share.was_refused.store(true, Relaxed);
             return Err(Exhausted);
         }
         self.take_unchecked(share, bytes);

@@ -80,15 +80,6 @@ impl From<replay::Error> for StartError {
 }
 
 impl StartError {
-    /// Whether this member has lost its data, and must rejoin the cluster.
-    pub(crate) fn is_loss(&self) -> bool {
-        matches!(
-            self,
-            Self::Storage(storage::Error::Corrupt { .. })
-                | Self::NewCluster(NewClusterError::Emptied { .. })
-        )
-    }
-
     /// The exit code of the process.
     pub fn exit_code(&self) -> u8 {
         match self {

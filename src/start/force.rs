@@ -45,7 +45,7 @@ pub(super) fn continue_alone<D: Disk>(
     }
     let commit = replayed.wal.hard_state().commit;
     let directory = PeerDirectories::open(disk, DirectoryId::new(0, random))?.own();
-    replayed.continue_alone_at(own, directory, now)?;
+    replayed.continue_alone(own, directory, now)?;
     let left: Vec<NodeId> = log.members.members().into_iter().filter(|id| *id != own).collect();
     warn!(
         cluster = format!("{:016x}", new.cluster_id),

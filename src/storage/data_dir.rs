@@ -44,7 +44,6 @@ pub struct DataDir<D: Disk> {
 pub struct OpenedDataDir<D: Disk> {
     reader: WalReader<D>,
     snapshots: SnapshotStore<D>,
-    formed: bool,
     restarts: u64,
 }
 
@@ -79,15 +78,10 @@ pub fn open<D: Disk>(
     // Use the reserved space if the disk is full: the member must start so that data can be
     // deleted.
     let restarts = with_reserve(disk, || restart_count::count(disk))?;
-    Ok(OpenedDataDir { reader, snapshots, formed: found.is_none(), restarts })
+    Ok(OpenedDataDir { reader, snapshots, restarts })
 }
 
 impl<D: Disk> OpenedDataDir<D> {
-    /// Whether this is the member's first start.
-    pub(crate) fn is_first_start(&self) -> bool {
-        self.formed
-    }
-
     /// The number of times that the member has started with this directory, including the current
     /// start.
     pub fn restarts(&self) -> u64 {

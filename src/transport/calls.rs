@@ -160,14 +160,6 @@ impl PeerCalls {
         &self,
         member: NodeId,
         samples_after_ms: u64,
-    ) -> Result<wire::ReportReply, Status> {
-        self.report_with_metadata(member, samples_after_ms).await.map(Response::into_inner)
-    }
-
-    pub(crate) async fn report_with_metadata(
-        &self,
-        member: NodeId,
-        samples_after_ms: u64,
     ) -> Result<Response<wire::ReportReply>, Status> {
         let peer = self.peer(member)?;
         let mut client = DiagnosticsClient::new(self.channel(&peer)?);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::raft::types::NodeId;
 
 /// The transport's event counts since it was started.
+#[cfg(test)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     /// Messages put into a stream.
@@ -76,7 +77,7 @@ impl Counter {
     }
 }
 
-/// Counts of events since the start. [`Counts`] says what each means.
+/// Counts of events since the start. The tests read them as `Counts`, which says what each means.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) sent: Counter,
@@ -95,6 +96,7 @@ pub(crate) struct Counters {
     pub(crate) snapshot_bytes: AtomicU64,
 }
 
+#[cfg(test)]
 impl Counters {
     /// The counts so far.
     pub(crate) fn read(&self) -> Counts {

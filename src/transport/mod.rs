@@ -114,7 +114,9 @@ use crate::raft::types::{DirectoryId, EntryId, Index, NodeId, SnapshotMeta, Term
 
 pub use crate::net::address_token::{AddressToken, TokenHash};
 pub(crate) use calls::{LeaseReply, PeerCalls};
-pub(crate) use counts::{Counts, PeerCounts};
+#[cfg(test)]
+use counts::Counts;
+pub(crate) use counts::PeerCounts;
 use large_messages::PeerServer;
 pub(crate) use metadata::PeerRejection;
 pub(crate) use metadata::add_sender_directory;
@@ -510,11 +512,13 @@ impl Transport {
     }
 
     /// Whether this member's control connection to `peer` is open.
+    #[cfg(test)]
     pub(crate) fn connected(&self, peer: NodeId) -> bool {
         self.peers.peer(peer).is_some_and(|peer| peer.is_connected())
     }
 
     /// The counts so far.
+    #[cfg(test)]
     pub(crate) fn counters(&self) -> Counts {
         self.peers.counters.read()
     }

@@ -113,7 +113,7 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
     let leases = restore::leases(&reader, &buckets)?;
     let auth = restore::auth(&reader, &buckets)?;
     let Versions { keys, revision, horizon } = versions;
-    Ok(LiveSnapshot::with_history(revision, horizon.min(revision), keys, &leases, &auth))
+    Ok(LiveSnapshot::new(revision, horizon.min(revision), keys, &leases, &auth))
 }
 
 /// The key versions that have been read so far.

@@ -71,11 +71,6 @@ impl Piece {
         self.0.len()
     }
 
-    /// Whether there are no keys.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The key at index `place`.
     pub(crate) fn get(&self, place: usize) -> Option<KeyValueRef<'_>> {
         self.0.get(place).map(|version| KeyValueRef {

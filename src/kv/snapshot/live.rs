@@ -9,14 +9,10 @@ use crate::kv::command::codec::put_u64;
 use crate::kv::read::hash::Hasher;
 use crate::kv::snapshot;
 use crate::kv::store::revision::Revision;
-use crate::kv::types::{KeyValue, LeaseId, LeaseState};
+use crate::kv::types::{LeaseId, LeaseState};
 
-use super::error::SnapshotError;
 use super::foreign::{ForeignVersions, Retained};
 use super::sections::{self, Section};
-
-/// The existing keys, each with the sub-revision of its last change.
-pub(crate) type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
 
 /// A snapshot built from individual keys. It yields chunks for
 /// [`SnapshotLoader`](crate::kv::SnapshotLoader).
@@ -31,30 +27,9 @@ pub(crate) struct LiveSnapshot {
 }
 
 impl LiveSnapshot {
-    /// A snapshot at `revision` with these keys, leases, users and roles. A key whose lease is not
-    /// in `leases` is kept without a lease.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Invalid`] if the revision of a key is invalid.
+    /// A snapshot at `revision` with the history after `compacted`, and with these leases, users and
+    /// roles. A key whose lease is not in `leases` is kept without a lease.
     pub(crate) fn new(
-        revision: i64,
-        keys: LiveKeys,
-        leases: &BTreeMap<LeaseId, LeaseState>,
-        auth: &Auth,
-    ) -> Result<Self, SnapshotError> {
-        let mut versions = ForeignVersions::default();
-        for (key, (sub, kv)) in keys {
-            if kv.mod_revision > revision || kv.version < 1 {
-                return Err(SnapshotError::Invalid("invalid version"));
-            }
-            versions.insert(sub, &KeyValue { key, ..kv });
-        }
-        Ok(Self::with_history(revision, revision, versions, leases, auth))
-    }
-
-    /// Like [`new`](Self::new), with the history after `compacted`.
-    pub(crate) fn with_history(
         revision: i64,
         compacted: i64,
         versions: ForeignVersions,

@@ -180,6 +180,7 @@ impl Execution<'_> {
     }
 
     /// The keys that are attached to a lease, in order.
+    #[cfg(test)]
     pub(crate) fn attached(&self, lease: LeaseId) -> Vec<Bytes> {
         let first = Bytes::from_static(b"\0");
         let all = self.range_now(&first, &first);

@@ -143,12 +143,6 @@ impl ClientConnection {
         self.calls.bytes() + self.streams.bytes() + self.traffic.unread_bytes(unread_bytes_max)
     }
 
-    /// Returns and clears the flag that a request was refused for lack of memory.
-    pub(crate) fn take_refusal(&self) -> bool {
-        let take = |share: &Share| share.was_refused.swap(false, Ordering::Relaxed);
-        take(&self.calls) | take(&self.streams)
-    }
-
     /// Whether this connection may open another watch stream. That is allowed while at most three
     /// quarters of its request limit are in use, so that long-lived watches cannot block the
     /// client's other calls.

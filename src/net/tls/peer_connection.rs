@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use http::Extensions;
-
 use super::certificate::{Certificate, MEMBER_DOMAIN};
 use super::settings::PeerIdentity;
 
@@ -169,10 +167,4 @@ impl PeerConnection {
         });
         if is_valid { Ok(()) } else { self.check_member(id) }
     }
-}
-
-/// Checks that a request with these extensions comes from the member `id`.
-pub(crate) fn check_member(extensions: &Extensions, id: u64) -> Result<(), Impostor> {
-    let connection = extensions.get::<PeerConnection>();
-    connection.map_or(Ok(()), |connection| connection.check_member(id))
 }

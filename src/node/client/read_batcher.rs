@@ -19,16 +19,9 @@ pub(crate) type Waiting = oneshot::Sender<Result<(), RequestError>>;
 /// Maximum number of reads in one event.
 const BATCH_MAX: usize = 128;
 
-/// Passes reads on to the driver until every sender of reads is dropped.
+/// Passes reads on to the driver until every sender of reads is dropped. Counts the batches that are
+/// slow or fail.
 pub(crate) async fn run(
-    reads: mpsc::Receiver<Waiting>,
-    driver: mpsc::Sender<Event<ReplyChannels>>,
-) {
-    run_counting(reads, driver, DelayMetrics::default()).await;
-}
-
-/// Like [`run`], but also counts the batches of reads that are slow or fail.
-pub(crate) async fn run_counting(
     mut reads: mpsc::Receiver<Waiting>,
     driver: mpsc::Sender<Event<ReplyChannels>>,
     metrics: DelayMetrics,
@@ -60,7 +53,7 @@ mod tests {
         let (reads, queued) = mpsc::channel(8);
         let (driver, mut events) = mpsc::channel(8);
         let metrics = DelayMetrics::default();
-        tokio::spawn(run_counting(queued, driver, metrics.clone()));
+        tokio::spawn(run(queued, driver, metrics.clone()));
         let mut batch = async || {
             let outcomes = [(); 3].map(|()| {
                 let (reply, outcome) = oneshot::channel();

@@ -13,11 +13,6 @@ use super::super::event::Event;
 use super::Engine;
 
 impl<T: Replies> Engine<T> {
-    /// Whether this member lost its disk and has not caught up yet.
-    pub(crate) fn is_rebuilding(&self) -> bool {
-        self.rebuilding
-    }
-
     /// Whether clients' requests must be refused: the member is rebuilding, is fenced, or only
     /// replicates.
     pub(super) fn holds_requests(&self) -> bool {

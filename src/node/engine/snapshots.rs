@@ -193,7 +193,7 @@ impl<T: Replies> Engine<T> {
                 bytes_max.min((enough_bytes / UNNEEDED_PART).max(self.config.raft.ready_bytes_max));
         }
         let needs = self.log_needs();
-        self.raft.shrink_log_for(LogCacheLimits { bytes_max, lagging_bytes_max }, &needs);
+        self.raft.shrink_log(LogCacheLimits { bytes_max, lagging_bytes_max }, &needs);
     }
 
     /// Whether the applied configuration has voters, which a snapshot requires. A member that

@@ -23,23 +23,14 @@ impl<D: Disk> Replayed<D> {
 
     /// Makes `id` the only voter, and durably commits all of the log. The caller must replay the
     /// directory again afterwards. If `directory` replaces one that the member lost, the member may
-    /// vote from now on, even if its rebuild was not finished.
+    /// vote from now on, even if its rebuild was not finished. The revision bump grows with the Unix
+    /// time `now`.
     ///
     /// # Errors
     ///
     /// Fails on a disk error, or if the log has a command of a later release. The next start then
     /// has to repeat the call.
     pub(crate) fn continue_alone(
-        &mut self,
-        id: NodeId,
-        directory: DirectoryId,
-    ) -> Result<(), storage::Error> {
-        self.continue_alone_at(id, directory, Duration::ZERO)
-    }
-
-    /// Like [`continue_alone`](Self::continue_alone), with a revision bump that grows with the Unix
-    /// time `now`.
-    pub(crate) fn continue_alone_at(
         &mut self,
         id: NodeId,
         directory: DirectoryId,

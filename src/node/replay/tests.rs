@@ -175,7 +175,9 @@ fn forcing_a_single_member_cluster_keeps_uncommitted_log_entries() {
 
     let mut found = open();
     assert_eq!(found.machine.store().revision(), 2, "only the first put is known to be committed");
-    found.continue_alone(ids[0], DirectoryId(7)).expect("the disk works");
+    found
+        .continue_alone(ids[0], DirectoryId(7), std::time::Duration::ZERO)
+        .expect("the disk works");
     drop(found);
     let found = open();
     assert_eq!(found.machine.store().revision(), 1_000_000_004);

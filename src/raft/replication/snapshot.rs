@@ -118,14 +118,10 @@ impl RaftNode {
     /// Entries that a reachable follower lacks are kept, up to the larger limit. Otherwise the
     /// follower would need a snapshot, and under steady writes another one as soon as the first
     /// arrived.
-    pub(crate) fn shrink_log(&mut self, limits: LogCacheLimits) {
-        self.shrink_log_for(limits, &[]);
-    }
-
-    /// Like [`shrink_log`](Self::shrink_log), but also keeps the entries that follow a snapshot.
+    ///
     /// `needs` lists followers, each with the last index of the snapshot that it has or is
     /// receiving. Later entries are kept even if that follower is unresponsive.
-    pub(crate) fn shrink_log_for(&mut self, limits: LogCacheLimits, needs: &[(NodeId, Index)]) {
+    pub(crate) fn shrink_log(&mut self, limits: LogCacheLimits, needs: &[(NodeId, Index)]) {
         let base = self.log.base().index;
         let held = self.least_held(needs);
         let lacking = held.is_some_and(|held| held <= base);

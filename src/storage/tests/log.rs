@@ -58,7 +58,6 @@ fn reopening_the_wal_ignores_a_different_initial_membership() {
     let others = Configuration::of_voters([node(5)]);
     let opening = crate::storage::open(&disk, small(), identity(), &others).unwrap();
     assert_eq!(opening.base().config, members());
-    assert!(!opening.is_first_start());
 }
 
 /// A member that has only voted and logged the first entry holds nothing worth keeping.

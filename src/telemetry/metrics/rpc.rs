@@ -134,17 +134,8 @@ impl Rpcs {
         RpcCall { rpcs: Arc::clone(self), at, began: Instant::now(), ended: false }
     }
 
-    /// The durations of the calls that have ended, of all methods that `is_wanted` accepts.
-    pub(crate) fn durations(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
-        let mut durations = Durations::default();
-        for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {
-            durations.add(&counts.took());
-        }
-        durations
-    }
-
-    /// Like [`Self::durations`], but only for successful calls. Fast refusals would skew the
-    /// result.
+    /// The durations of the successful calls, of all methods that `is_wanted` accepts. Fast refusals
+    /// would skew the result.
     pub(crate) fn successes(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
         let mut durations = Durations::default();
         for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {

@@ -73,7 +73,7 @@ impl Voters {
             voters.contains(&peer.id) && peer.reached && is_heard
         });
         let polls = heard.map(async |peer| {
-            let report = timeout(REQUEST_TIMEOUT, calls.report_with_metadata(peer.id, u64::MAX));
+            let report = timeout(REQUEST_TIMEOUT, calls.report(peer.id, u64::MAX));
             let (metadata, report, _) = report.await.ok()?.ok()?.into_parts();
             let json = metadata.get_bin(CONDITIONS_KEY).and_then(|json| json.to_bytes().ok());
             let conditions = json.and_then(|json| serde_json::from_slice::<Conditions>(&json).ok());

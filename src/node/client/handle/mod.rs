@@ -5,7 +5,7 @@ mod status;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout_at};
 
 use crate::kv;
@@ -493,11 +493,6 @@ impl<S> Handle<S> {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.drain.is_active(Instant::now)
-    }
-
-    /// Notified when a command is refused because the data has reached its quota.
-    pub(crate) fn over_quota(&self) -> &Notify {
-        self.space.refused()
     }
 
     fn request(&self, event: Event<ReplyChannels>) -> Result<(), RequestError> {

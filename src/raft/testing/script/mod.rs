@@ -235,7 +235,7 @@ impl Script {
             "shrink" => {
                 let lagging_bytes_max = args.take_key("keep").unwrap_or("0").parse()?;
                 let room = LogCacheLimits { bytes_max: 0, lagging_bytes_max };
-                self.act(at, |node| node.shrink_log(room));
+                self.act(at, |node| node.shrink_log(room, &[]));
             }
             _ => {
                 let keep: u64 = args.take_key("keep").unwrap_or("0").parse()?;
