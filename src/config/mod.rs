@@ -57,6 +57,7 @@ pub(crate) use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
 pub(crate) use traces::Traces;
 pub(crate) use usage::USAGE;
 pub(crate) use value::{AutoCompaction, LogFormat};
+#[doc(hidden)]
 pub use variables::VARIABLES;
 pub(crate) use variables::Variable;
 
@@ -77,6 +78,7 @@ pub(crate) use value::{parse_duration, switch};
 pub(crate) const PREFIX: &str = "RAFT_";
 
 /// An initial member of the cluster.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     /// The member's id.

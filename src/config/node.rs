@@ -164,6 +164,7 @@ impl Config {
 
     /// The id of the cluster that the initial members form. A node that joins gets the id from the
     /// cluster instead.
+    #[doc(hidden)]
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id_of(&self.peers)
     }
@@ -193,6 +194,7 @@ impl Config {
     }
 
     /// Where this machine reaches the client port.
+    #[doc(hidden)]
     pub fn client_loopback(&self) -> HostPort {
         reachable(self.client_listen)
     }

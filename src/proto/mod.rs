@@ -1,8 +1,8 @@
-//! The generated messages, clients and servers of all services.
-//!
-//! `build.rs` compiles them from `proto/`, so lints for documentation and style are off here. Only
-//! the modules in files of their own are written by hand. `transport::decode` validates the
-//! messages of peers, and `api` those of clients.
+//! etcd's messages, gRPC clients and servers, generated from its definitions.
+
+// `build.rs` compiles all services from `proto/`, so lints for documentation and style are off
+// here. Only the modules in files of their own are written by hand. `transport::decode` validates
+// the messages of peers, and `api` those of clients.
 
 pub(crate) mod checked;
 pub(crate) mod frame;
@@ -10,12 +10,14 @@ pub(crate) mod json_nesting;
 pub(crate) mod timeout;
 
 /// The `proto.NodeRegistration` service, whose original definition is kept unchanged.
+#[doc(hidden)]
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod node {
     tonic::include_proto!("proto");
 }
 
 /// `raft.v1.Raft`: the peer protocol.
+#[doc(hidden)]
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod raft {
     tonic::include_proto!("raft.v1");
@@ -52,6 +54,7 @@ pub mod v3electionpb {
 }
 
 /// The messages of OTLP, for a collector of traces.
+#[doc(hidden)]
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
@@ -93,5 +96,6 @@ pub(crate) const PEER_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/peer_descriptors.bin"));
 
 /// The services of the client port, encoded for reflection.
+#[doc(hidden)]
 pub const CLIENT_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/client_descriptors.bin"));
