@@ -27,6 +27,10 @@
 //!
 //! The other modules are the implementation. `docs/ARCHITECTURE.md` is the guide to them.
 
+// An item is `pub` only if a program or a test outside the library needs it, because the lint for
+// dead code cannot see a public item. Only a build with `sim` has all that the tests reach.
+#![cfg_attr(feature = "sim", warn(unreachable_pub))]
+
 pub mod config;
 pub mod embed;
 pub mod proto;

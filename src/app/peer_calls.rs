@@ -161,8 +161,8 @@ impl TransferCalls for CallsByTransport {
             let calls = self.0.get().ok_or(RequestError::ConnectionLost)?;
             let outcome = calls.request_transfer(leader, Some(target)).await;
             outcome.map_err(|status| match status.code() {
-                // Report `NotLeader` if the leader cannot confirm this member as the sender, because
-                // the client then has to ask that leader directly.
+                // Report `NotLeader` if the leader cannot confirm this member as the sender,
+                // because the client then has to ask that leader directly.
                 Code::PermissionDenied => RequestError::NotLeader,
                 _ => failure(&status),
             })

@@ -56,7 +56,7 @@ pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work that would delay other requests, such as sorting or freeing a long list.
-pub type Work = Box<dyn FnOnce() + Send>;
+pub(crate) type Work = Box<dyn FnOnce() + Send>;
 
 /// A response on its way to a client.
 pub(crate) trait Outgoing: Send + Sync {

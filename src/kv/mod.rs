@@ -86,8 +86,9 @@ pub use auth::{
 pub(crate) use auth::{Auth, AuthSwitch, Credential, ROOT, UserRecord};
 pub use command::Command;
 pub use command::codec::DecodeError;
-pub(crate) use command::validate::TXN_OPS_CEILING;
-pub(crate) use command::validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
+#[cfg(any(test, feature = "sim"))]
+pub(crate) use command::validate::TXN_DEPTH_MAX;
+pub(crate) use command::validate::{TXN_OPS_CEILING, TXN_OPS_MAX};
 pub(crate) use command::write_request::WriteRequest;
 pub use error::Error;
 pub(crate) use figures::StoreFigures;

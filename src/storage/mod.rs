@@ -40,9 +40,10 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use data_dir::clear;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) use data_dir::OpenedDataDir;
 pub use data_dir::{DataDir, begin_again, cluster, open};
-pub(crate) use data_dir::{OpenedDataDir, has_data};
+pub(crate) use data_dir::{clear, has_data};
 pub use disk::RealDisk;
 pub(crate) use disk::{Disk, DiskFile};
 pub use error::Error;

@@ -83,13 +83,13 @@ pub(crate) const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKE
     contents of that member's data directory away";
 
 /// A hint for when a peer cannot be dialled, although calls with its id arrive.
-pub(crate) const ADDRESS_HINT: &str = "calls from this peer are refused until this member has connected \
-    to it: check the peer's RAFT_PEER_ADVERTISE, whether its RAFT_PEER_LISTEN covers that address, \
-    and whether this member can dial it";
+pub(crate) const ADDRESS_HINT: &str = "calls from this peer are refused until this member has \
+    connected to it: check the peer's RAFT_PEER_ADVERTISE, whether its RAFT_PEER_LISTEN covers \
+    that address, and whether this member can dial it";
 
 /// A hint for when nothing listens at a peer's address.
-pub(crate) const LISTEN_HINT: &str = "if the peer is running, check its RAFT_PEER_LISTEN: it must listen \
-    on the dialled port, and on an interface that this member can reach (0.0.0.0 means all)";
+pub(crate) const LISTEN_HINT: &str = "if the peer is running, check its RAFT_PEER_LISTEN: it must \
+    listen on the dialled port, and on an interface that this member can reach (0.0.0.0 means all)";
 
 /// A hint for when this member can dial a peer, but the peer cannot dial this member.
 pub(crate) const OWN_ADDRESS_HINT: &str =

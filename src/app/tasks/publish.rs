@@ -34,8 +34,8 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        // Publish the replica flag also if only `RAFT_ROLE` claims it, because that is how a learner
-        // without the flag becomes a replica.
+        // Publish the replica flag also if only `RAFT_ROLE` claims it, because that is how a
+        // learner without the flag becomes a replica.
         let is_replica =
             handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };

@@ -111,7 +111,7 @@ impl Envelope {
 
 impl Command {
     /// Encodes a command without a user, for the log. Panics if transactions are nested beyond
-    /// [`TXN_DEPTH_MAX`](crate::kv::TXN_DEPTH_MAX), which validation rejects before.
+    /// `TXN_DEPTH_MAX`, which validation rejects before.
     pub fn encode(&self) -> Bytes {
         Envelope::from(self.clone()).encode()
     }

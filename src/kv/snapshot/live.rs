@@ -27,8 +27,8 @@ pub(crate) struct LiveSnapshot {
 }
 
 impl LiveSnapshot {
-    /// A snapshot at `revision` with the history after `compacted`, and with these leases, users and
-    /// roles. A key whose lease is not in `leases` is kept without a lease.
+    /// A snapshot at `revision` with the history after `compacted`, and with these leases, users
+    /// and roles. A key whose lease is not in `leases` is kept without a lease.
     pub(crate) fn new(
         revision: i64,
         compacted: i64,

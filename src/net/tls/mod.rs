@@ -27,6 +27,7 @@ mod server;
 mod server_name;
 mod settings;
 #[cfg(test)]
+#[expect(unreachable_pub, reason = "the harness includes this file, and exports its items")]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;

@@ -19,8 +19,8 @@ pub(crate) type Waiting = oneshot::Sender<Result<(), RequestError>>;
 /// Maximum number of reads in one event.
 const BATCH_MAX: usize = 128;
 
-/// Passes reads on to the driver until every sender of reads is dropped. Counts the batches that are
-/// slow or fail.
+/// Passes reads on to the driver until every sender of reads is dropped. Counts the batches that
+/// are slow or fail.
 pub(crate) async fn run(
     mut reads: mpsc::Receiver<Waiting>,
     driver: mpsc::Sender<Event<ReplyChannels>>,

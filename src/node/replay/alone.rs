@@ -23,8 +23,8 @@ impl<D: Disk> Replayed<D> {
 
     /// Makes `id` the only voter, and durably commits all of the log. The caller must replay the
     /// directory again afterwards. If `directory` replaces one that the member lost, the member may
-    /// vote from now on, even if its rebuild was not finished. The revision bump grows with the Unix
-    /// time `now`.
+    /// vote from now on, even if its rebuild was not finished. The revision bump grows with the
+    /// Unix time `now`.
     ///
     /// # Errors
     ///

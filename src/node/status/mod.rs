@@ -20,7 +20,7 @@ use crate::raft::{Index, NodeId, Role, Term};
 
 /// The match index of each follower: the last index at which its log is known to equal the
 /// leader's.
-pub type MatchIndexes = Arc<BTreeMap<NodeId, Index>>;
+pub(crate) type MatchIndexes = Arc<BTreeMap<NodeId, Index>>;
 
 /// A snapshot of one member's state. Published by the driver whenever it changes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use super::round::{Answer, Question, Shown};
 pub(crate) use real::{Awaited, RealPlatform};
 
 /// The data directory on a platform.
-pub type DiskOf<P> = <<P as Platform>::Files as FileSystem>::Disk;
+pub(crate) type DiskOf<P> = <<P as Platform>::Files as FileSystem>::Disk;
 
 #[allow(async_fn_in_trait, reason = "a start runs on one thread")]
 pub trait Platform {

@@ -27,7 +27,7 @@ pub(crate) const FILE: &str = "instances";
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The directory of each peer.
-pub type DirectoryIds = BTreeMap<NodeId, DirectoryId>;
+pub(crate) type DirectoryIds = BTreeMap<NodeId, DirectoryId>;
 
 /// The cluster and the term with which a member rejoins after it lost its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

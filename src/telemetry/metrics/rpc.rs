@@ -134,8 +134,8 @@ impl Rpcs {
         RpcCall { rpcs: Arc::clone(self), at, began: Instant::now(), ended: false }
     }
 
-    /// The durations of the successful calls, of all methods that `is_wanted` accepts. Fast refusals
-    /// would skew the result.
+    /// The durations of the successful calls, of all methods that `is_wanted` accepts. Fast
+    /// refusals would skew the result.
     pub(crate) fn successes(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
         let mut durations = Durations::default();
         for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {

@@ -50,7 +50,7 @@ pub struct Limits {
 }
 
 /// The store of a [`Handle`]. A long command holds its lock for seconds.
-pub type SharedStore = Arc<RwLock<kv::Machine>>;
+pub(crate) type SharedStore = Arc<RwLock<kv::Machine>>;
 
 /// The store type of a [`Handle`] on the consensus thread: it gives no access. That thread must
 /// never wait for the store's lock, because heartbeats would stop.
