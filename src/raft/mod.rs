@@ -90,7 +90,7 @@
 //! - *Lease reads.* They depend on clocks; a pause at the wrong moment makes them return stale
 //!   data.
 //! - *Detecting a hung disk.* A leader can lead for as long as its followers' disks work.
-//!   [`Status`] shows how far its own is behind; the caller decides when to transfer leadership.
+//!   `Status` shows how far its own is behind; the caller decides when to transfer leadership.
 //! - *Exactly-once.* A proposal enters the log at most once per term. A client that repeats one
 //!   without a reply, under a new id, may see it take effect twice: the state machine must handle
 //!   that.

@@ -4,7 +4,7 @@
 //! - [`disk`] is the interface to the file system, which tests simulate.
 //! - `frame` and `record` define the format of the log.
 //! - `segment`, `spare` and `state` manage the log's files and state.
-//! - [`Wal`] writes the log, and [`WalReader`] reads it.
+//! - [`Wal`] writes the log, and `WalReader` reads it.
 //! - [`SnapshotStore`] keeps the snapshots.
 //! - `small_file` stores all other durable state in small text files.
 //! - [`open()`] opens the whole directory.

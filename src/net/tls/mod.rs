@@ -7,7 +7,7 @@
 //! `docs/adr/0033-certificates-as-in-go.md`.
 //!
 //! The certificate of a member contains the ids that it is valid for: see
-//! [`Certificate::speaks_for`] and `docs/adr/0020-certificates-name-members.md`.
+//! `Certificate::speaks_for` and `docs/adr/0020-certificates-name-members.md`.
 //!
 //! Deliberately absent: session resumption. It would skip the check of the client's certificate,
 //! and so ignore revocations. Connections are long-lived, so handshakes are rare anyway.
