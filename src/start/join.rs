@@ -44,7 +44,6 @@ pub struct Declined {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
     NotNow,
-    TooOld,
     /// The joining node's data directory may hold the only copy of some data.
     OnlyCopy,
     /// The node asks to be rebuilt, but was never a member of this cluster.
@@ -139,7 +138,7 @@ fn new_directory(
         None if reply.cluster == 0 => Err("the join response has no cluster id"),
         None => Ok(None),
         Some(_) if reply.cluster == 0 || reply.term == 0 || accepted.0 == 0 => {
-            Err("the contacted member's release does not support rejoining after a disk loss")
+            Err("the response to a rebuild lacks the cluster id, the term or the directory id")
         }
         // If the reply repeats the offered directory id, the cluster has accepted this directory
         // before. Keep the directory, because it may record votes that the member has cast.

@@ -97,9 +97,6 @@ fn anchors(text: &str) -> Vec<String> {
         if line.starts_with("```") {
             in_block = !in_block;
         }
-        // A renamed heading keeps its old anchor as an HTML element.
-        let explicit = line.split("<a id=\"").skip(1).filter_map(|rest| rest.split('"').next());
-        found.extend(explicit.filter(|_| !in_block).map(str::to_owned));
         let heading = line.trim_start_matches('#');
         if in_block || heading.len() == line.len() || !heading.starts_with(' ') {
             continue;
@@ -142,7 +139,6 @@ mod tests {
             "[a](wal.md#the-log-1) [b](wal.md#open-and-close-twice)",
             "[a](../src/x.rs#L3) [b](../src/) [c](https://example.org/nothing)",
             "# Here\n[a](#here)",
-            "<a id=\"old\"></a>\n[a](#old)",
             "[a]: wal.md",
             "`[a](nothing.md)`",
             "```\n[a](nothing.md)\n```",
@@ -154,7 +150,6 @@ mod tests {
     #[test]
     fn lint_reports_a_broken_markdown_link() {
         for text in [
-            "<a id=\"old\"></a>\n[a](#older)",
             "[a](nothing.md)",
             "[a](x.rs)",
             "[a](../../wal.md)",

@@ -165,7 +165,7 @@ impl Cause {
                 Remedy::of(When::ToRebuildHere, after_refusal(config, by, *why))
                     .or(When::Otherwise, [Correct(Correction::OwnAddress)])
             }
-            Self::Declined(_, Declined { why: Why::TooOld | Why::Other, .. }) => Remedy::default(),
+            Self::Declined(_, Declined { why: Why::Other, .. }) => Remedy::default(),
             Self::Declined(by, declined) => {
                 Remedy::of(When::Always, after_refusal(config, by, declined.why))
             }

@@ -109,11 +109,6 @@ impl Rules<'_> {
         let is_listed_anywhere = answers.iter().any(|(_, answer)| lists_candidate(answer));
         mutate!(OwnClusterNotPreferred => let is_listed_anywhere = false);
         let declined = &self.facts.round.declined;
-        // A `TooOld` refusal is final only if all addresses return it: a member that has not
-        // answered may run a newer release.
-        let is_too_old =
-            |address| declined.get(address).is_some_and(|refusal| refusal.why == Why::TooOld);
-        let are_too_old = addresses.iter().all(is_too_old);
         let (mut failures, mut obstacle) = (Vec::new(), None);
         for (address, answer) in answers {
             let why = match (answer, declined.get(address)) {
@@ -142,7 +137,7 @@ impl Rules<'_> {
                     return act(ClusterAct::Join { join_target, applicant, replaces });
                 }
                 // A permanent refusal ends the start.
-                (_, Some(refusal)) if are_too_old || is_final(refusal, address, applicant) => {
+                (_, Some(refusal)) if is_final(refusal, address, applicant) => {
                     return Break(Step::Refuse(Cause::Declined(address.clone(), refusal.clone())));
                 }
                 // After a temporary refusal or no answer, note the reason and try the next address.
@@ -163,8 +158,7 @@ impl Rules<'_> {
             None => {}
         }
         let mut refusals = declined.iter().map(|(by, declined)| (by.clone(), declined.why));
-        let refused =
-            refusals.find(|(_, why)| !matches!(why, Why::NotNow | Why::TooOld | Why::Other));
+        let refused = refusals.find(|(_, why)| !matches!(why, Why::NotNow | Why::Other));
         Continue(Cause::NotAccepted { is_lost, failures, refused })
     }
 
@@ -224,7 +218,6 @@ fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {
     };
     match declined.why {
         Why::NotNow
-        | Why::TooOld
         | Why::OnlyCopy
         | Why::OtherAddress(_)
         | Why::NotAtAddress

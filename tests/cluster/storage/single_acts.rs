@@ -8,7 +8,7 @@ use std::path::Path;
 use harness::steps::console::doctor_says;
 use harness::{Cluster, Options, TIMEOUT, eventually};
 
-use super::histories::{assert_fenced, backup, copy, empty, roll_back, snapshot, write};
+use super::histories::{backup, copy, empty, roll_back, snapshot, write};
 use super::lost_majority::confirmation;
 
 const FORCE: &str = "RAFT_FORCE_NEW_CLUSTER";

@@ -102,7 +102,7 @@ impl Set {
         }
     }
 
-    /// Scales to `replicas` pods. Like `raft-node shrink`, it removes surplus members while their
+    /// Scales to `replicas` pods. Like an operator who scales by hand, it removes surplus members while their
     /// pods are still running and listed in the settings.
     fn scale(&mut self, replicas: usize) -> Result<(), Failed> {
         for at in (replicas..self.replicas).rev() {
