@@ -41,7 +41,7 @@ pub enum ClaimCheck {
 /// Why the cluster rejects a member permanently. If several reasons apply, the variant that is
 /// declared first takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PeerRejection {
+pub(crate) enum PeerRejection {
     /// The member was removed from the cluster.
     Removed,
     /// The cluster lost its majority, and continues as a new cluster without this member.

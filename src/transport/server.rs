@@ -37,7 +37,7 @@ use super::{Config, Delivery, Inbox, Snapshots, encode, metadata, snapshot};
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The service `raft.v1.Raft` of the peer port.
-pub struct Service<I, S> {
+pub(crate) struct Service<I, S> {
     peers: Arc<Peers>,
     inbox: I,
     snapshots: S,
@@ -410,7 +410,7 @@ type Reading = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
 
 /// The response body of a peer's stream. Polling it yields this member's replies, and also reads
 /// the peer's requests. It ends when the request stream ends, or when a newer stream replaces it.
-pub struct Replies<T> {
+pub(crate) struct Replies<T> {
     /// The future that reads the request stream. `None` after the request has ended.
     reading: Option<Reading>,
     frames: Frames<T>,

@@ -24,7 +24,7 @@ const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The resolved connection settings of a command.
-pub struct Access {
+pub(crate) struct Access {
     pub(crate) addresses: Vec<HostPort>,
     pub(crate) dialer: Dialer,
     pub(super) security: Security,
@@ -55,7 +55,7 @@ impl Connection {
     /// Resolves the connection settings. Flags take precedence over etcdctl's variables, and those
     /// over the settings of the local `member`. The member's certificate is never used as a client
     /// certificate.
-    pub fn access(&self, member: Option<&Config>) -> Result<Access, String> {
+    pub(crate) fn access(&self, member: Option<&Config>) -> Result<Access, String> {
         if let Some(domain) = self.discovery.domain() {
             return Err(format!(
                 "--discovery-srv and ETCDCTL_DISCOVERY_SRV are not supported: list the members of \

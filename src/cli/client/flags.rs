@@ -10,7 +10,7 @@ use crate::net::tls::{Dialling, client_config, system_config, unverified_config}
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection (etcdctl's ETCDCTL_* variables work too)")]
 #[command(about = None, long_about = None)]
-pub struct Connection {
+pub(crate) struct Connection {
     /// The members to call
     #[arg(long, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Vec<String>,

@@ -25,7 +25,8 @@ use access::{Keepalive, Security};
 
 pub(crate) use access::Access;
 pub use endpoints::{parse_endpoint, parse_endpoints};
-pub use flags::{Connection, TlsFlags, variable};
+pub(crate) use flags::Connection;
+pub use flags::{TlsFlags, variable};
 
 /// The delay before the next endpoint is tried in parallel with the earlier ones.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -39,7 +40,7 @@ pub(crate) const NO_PASSWORD: &str =
 /// Why a step has failed, with the remedy if one is known.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-pub struct StepFailure {
+pub(crate) struct StepFailure {
     pub(crate) why: String,
     /// Whether another attempt would fail in the same way.
     pub(crate) is_lasting: bool,
@@ -53,7 +54,7 @@ impl StepFailure {
 
 impl Access {
     /// Connects to the first member that serves, and logs in.
-    pub async fn connect(&self) -> Result<Client<'_>, StepFailure> {
+    pub(crate) async fn connect(&self) -> Result<Client<'_>, StepFailure> {
         self.first(|address| self.connect_to(address)).await
     }
 
@@ -168,7 +169,7 @@ fn is_outage(status: &Status) -> bool {
 }
 
 /// A connection to one member.
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     pub(crate) access: &'a Access,
     pub(crate) address: &'a HostPort,
     channel: Channel,
@@ -204,7 +205,7 @@ impl Client<'_> {
     }
 
     /// Makes a call, and repeats it with a new token if the token has expired.
-    pub async fn call<T: Clone, R>(
+    pub(crate) async fn call<T: Clone, R>(
         &mut self,
         message: T,
         call: impl AsyncFn(Channel, Request<T>) -> Result<Response<R>, Status>,
@@ -224,7 +225,7 @@ impl Client<'_> {
 
     /// Makes a read-only call. If the member is unavailable and there are other endpoints,
     /// reconnects and retries once.
-    pub async fn read<T: Clone, R>(
+    pub(crate) async fn read<T: Clone, R>(
         &mut self,
         message: T,
         call: impl AsyncFn(Channel, Request<T>) -> Result<Response<R>, Status>,
@@ -239,14 +240,18 @@ impl Client<'_> {
     }
 
     /// Lists the members. The read is linearizable, so it waits for an election to finish.
-    pub async fn members(&mut self) -> Result<pb::MemberListResponse, Status> {
+    pub(crate) async fn members(&mut self) -> Result<pb::MemberListResponse, Status> {
         let call = async |channel, request| ClusterClient::new(channel).member_list(request).await;
         self.call(pb::MemberListRequest { linearizable: true }, call).await
     }
 
     /// Converts a failed call into an error with advice. `verb` names the action, as in "cannot
     /// read the key".
-    pub async fn check<R>(&self, verb: &str, outcome: Result<R, Status>) -> Result<R, StepFailure> {
+    pub(crate) async fn check<R>(
+        &self,
+        verb: &str,
+        outcome: Result<R, Status>,
+    ) -> Result<R, StepFailure> {
         match outcome {
             Ok(response) => Ok(response),
             Err(status) => Err(self.failure(verb, &status).await),

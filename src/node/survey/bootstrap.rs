@@ -19,7 +19,7 @@ pub enum Formation {
 impl Formation {
     /// Whether this policy allows a new cluster, given how many initial members are known to be
     /// empty. The caller must have found no member with data.
-    pub fn allows(self, are_most_empty: bool, are_all_empty: bool) -> bool {
+    pub(crate) fn allows(self, are_most_empty: bool, are_all_empty: bool) -> bool {
         match self {
             Self::Majority => are_most_empty,
             Self::All => are_all_empty,

@@ -66,19 +66,21 @@ use schedule::Schedule;
 
 pub(crate) use crate::storage::{Ancestry, Force, RestorePoint};
 pub use applicants::{Applicants, Application, Occupant};
-pub use backup::{NamedBackup, RestoreOutcome};
+pub(crate) use backup::NamedBackup;
+pub use backup::RestoreOutcome;
 pub(crate) use backup::{backup_fingerprint, restored_cluster_id};
 pub use bootstrap::Formation;
-pub use lineage::Lineage;
+pub(crate) use lineage::Lineage;
 pub(crate) use report::FIRST_INDEX;
-pub use report::{Answers, LogView, Probe, Report};
+pub(crate) use report::{Answers, Probe};
+pub use report::{LogView, Report};
 pub use schedule::Due;
 pub use types::{Finding, Local, Participation, ReportSource, Settings, Stall, Verdict};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
 /// The time between two surveys of an address that does not answer.
-pub const SURVEY_RETRY_MS: u64 = 250;
+pub(crate) const SURVEY_RETRY_MS: u64 = 250;
 /// The time between two surveys of a peer while nothing changes.
 const SLOW_INTERVAL_MS: u64 = 5000;
 /// How long a member waits for incoming surveys before it forms a cluster, or holds an election
@@ -210,7 +212,7 @@ impl Survey {
 
     /// Records that a process answers at `address`, but with no readable report. That process may
     /// have data, so an empty member forms no cluster meanwhile.
-    pub fn on_unreadable(&mut self, address: &str) {
+    pub(crate) fn on_unreadable(&mut self, address: &str) {
         self.on_silence(address);
         self.pending.insert(address.to_owned());
     }

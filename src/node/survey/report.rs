@@ -28,15 +28,15 @@ pub struct LogView {
     /// The committed entry that is to be compared with a peer's log, if it is still in memory.
     pub probe: Option<Probe>,
     /// Whether the whole log is applied.
-    pub is_applied: bool,
+    pub(crate) is_applied: bool,
     /// Whether the member leads, and has committed an entry of its term.
     pub leads: bool,
     /// Whether the member knows a leader.
     pub has_leader: bool,
     /// Whether the member takes part in Raft, and its vote counts.
-    pub is_counted: bool,
+    pub(crate) is_counted: bool,
     /// The id of a leader whose entries contradicted this member's committed entries, if any.
-    pub contradicted_by: Option<NodeId>,
+    pub(crate) contradicted_by: Option<NodeId>,
     /// The configuration in force.
     pub config: Configuration,
     /// The configuration as of `committed`.
@@ -65,7 +65,7 @@ pub struct Probe {
     /// The entry's term and index.
     pub id: EntryId,
     /// A checksum of the entry's content.
-    pub checksum: u32,
+    pub(crate) checksum: u32,
 }
 
 /// The process that answers at a member's address.

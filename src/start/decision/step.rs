@@ -21,10 +21,10 @@ use crate::storage::Fence;
 /// The inputs that all phases of a start share.
 #[derive(Clone, Debug, Default)]
 pub(in crate::start) struct StartFacts {
-    pub held: Description,
+    pub(crate) held: Description,
     /// The hash of the file in `RAFT_RESTORE`, if that file could be read when the start began.
-    pub backup_hash: Option<u64>,
-    pub round: Round,
+    pub(crate) backup_hash: Option<u64>,
+    pub(crate) round: Round,
     /// The time since 1970.
     pub(crate) unix_time: Duration,
     /// How long the current startup phase has been waiting.

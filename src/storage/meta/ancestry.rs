@@ -41,16 +41,16 @@ pub struct RestorePoint {
 
 /// One use of `RAFT_FORCE_NEW_CLUSTER`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Force {
+pub(crate) struct Force {
     /// The id of the old cluster, which the member left.
-    pub left: u64,
+    pub(crate) left: u64,
     /// The member that continued alone.
-    pub by: NodeId,
+    pub(crate) by: NodeId,
     /// The first log entry of the new cluster, or `EntryId::default()` if that entry is unknown.
-    pub first: EntryId,
+    pub(crate) first: EntryId,
     /// When the cluster was forced, in milliseconds since 1970. Zero for releases before 0.5.0,
     /// which recorded no time.
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
 }
 
 impl Ancestry {
@@ -60,7 +60,7 @@ impl Ancestry {
 
     /// The use of `RAFT_FORCE_NEW_CLUSTER` that replaced cluster `cluster_id`. `None` if that
     /// cluster is not a predecessor of this cluster.
-    pub fn force_from(&self, cluster_id: u64) -> Option<&Force> {
+    pub(crate) fn force_from(&self, cluster_id: u64) -> Option<&Force> {
         self.forces.iter().find(|force| force.left == cluster_id)
     }
 

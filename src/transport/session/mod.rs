@@ -48,7 +48,7 @@ const CALLS_IN_FLIGHT_MAX: usize = 16;
 const BULK_GRACE: Duration = Duration::from_millis(50);
 
 /// Returns the task name and the future for each of the three lanes to `peer`.
-pub fn lanes<I: Inbox, S: Snapshots>(
+pub(crate) fn lanes<I: Inbox, S: Snapshots>(
     peers: &Arc<Peers>,
     peer: &Arc<Peer>,
     inputs: Inputs,
