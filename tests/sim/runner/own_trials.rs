@@ -8,7 +8,8 @@ use libtest_mimic::Failed;
 use raft_node::testpoints::{self, Mutant};
 
 use crate::starts::{
-    declared_size, lineage, operator, outsiders, pace, pods, scenarios, snapshots, witnesses,
+    declared_size, lineage, meetings, operator, outsiders, pace, pods, scenarios, snapshots,
+    witnesses,
 };
 use crate::{archive, catch_up, hostile, space, versions};
 
@@ -169,7 +170,7 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::ForceNotReplicated, operator::first_failure),
     (Mutant::SuccessorUnasked, operator::first_failure),
     (Mutant::ForceCodeReusable, operator::first_failure),
-    (Mutant::SiblingsBothServe, operator::first_failure),
+    (Mutant::SiblingsBothServe, meetings::members_stop_as_the_table_in_the_manual_says),
     (Mutant::AutoBumpConstant, operator::first_failure),
     (Mutant::RestoreAdvisesRestore, operator::first_failure),
     (Mutant::IgnoredRestoreServed, operator::first_failure),

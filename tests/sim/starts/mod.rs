@@ -27,7 +27,7 @@ mod etcd;
 mod ledger;
 pub mod lineage;
 mod machine;
-mod meetings;
+pub mod meetings;
 mod network;
 pub mod operator;
 pub mod outsiders;

@@ -113,7 +113,6 @@ pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Fai
         (Mutant::ForceNotReplicated, ": 5: "),
         (Mutant::SuccessorUnasked, ": 6: "),
         (Mutant::ForceCodeReusable, ": 6: "),
-        (Mutant::SiblingsBothServe, ": 5: "),
         (Mutant::AutoBumpConstant, "goes back"),
         (Mutant::RestoreAdvisesRestore, "no end"),
         (Mutant::IgnoredRestoreServed, ": 7: "),
