@@ -330,7 +330,7 @@ instruments! {
         ForcedCopyGoesOn = "a forced copy keeps running although its original takes part",
         RemovedCopyObeyed = "a forced copy of a removed member stops the cluster",
         CallerHeeded = "the report of a mere caller stops a member that has data",
-        DrillJoins = "a process with RAFT_RESTORE joins a cluster that began without the backup",
+        DrillJoins = "a restore drill joins a cluster that began without the backup",
         EmptyReporterCounts = "an empty member fences another empty one",
         RecreatedRefused = "an empty member insists on the first directory of an empty peer",
         NewestLogIgnored = "members that start together elect a log that is not the newest",

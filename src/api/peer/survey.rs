@@ -33,8 +33,8 @@ const ANCESTRY: &str = "ancestry-bin";
 /// The outcome of asking one peer address for the report on its data directory.
 pub(crate) enum Answer {
     Report(Box<Report>),
-    /// A gRPC server runs there, but it has no survey, or one side cannot decode the other's report.
-    /// The value says why.
+    /// A gRPC server runs there, but it has no survey, or one side cannot decode the other's
+    /// report. The value says why.
     Unreadable(String),
     Silence,
 }

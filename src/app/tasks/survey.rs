@@ -44,8 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
 /// The poll interval while no exchange of reports with a peer is urgent. As soon as an exchange
 /// becomes urgent, the survey task returns to [`POLL_INTERVAL`].
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a fenced member goes on exchanging reports before it exits. Its peers heed only answers,
-/// and each of them calls within this time.
+/// How long a fenced member goes on exchanging reports before it exits. Its peers heed only
+/// answers, and each of them calls within this time.
 const LINGER: Duration = Duration::from_secs(1);
 /// How long a member without data may be unable to serve before it logs the reason.
 const EMPTY_NOTICE: Duration = Duration::from_secs(3);

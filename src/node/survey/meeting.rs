@@ -42,7 +42,8 @@ impl Meeting<'_> {
         } else {
             self.is_at_listed_address() || !own.has_met(sender.id)
         };
-        // An empty member heeds a peer that can only dial. If it could form a cluster, it heeds all.
+        // An empty member needs its peers' lineage, even if they can only dial. If it could form a
+        // cluster, it must not overlook data anywhere.
         let is_needed = !own.has_history() && (own.knows(sender) || !settings.initial.is_empty());
         is_heard && (is_in_place || is_needed)
     }
@@ -118,16 +119,17 @@ impl Meeting<'_> {
     }
 }
 
-/// Whether `listed` is the member that `lister` means, and no stranger at that member's address.
+/// Whether `listed` is the member that the member list of `owner` means, and no stranger at that
+/// member's address.
 ///
 /// Example: two clusters have members 1 to 3 and the same token. By a typo, member 1 of one cluster
 /// calls member 2 of the other. Their other addresses differ, so neither member stops.
-fn is_of_one_deployment(lister: &Report, listed: &Report) -> bool {
+fn is_of_one_deployment(owner: &Report, listed: &Report) -> bool {
     // Without a common directory id, the listed member must be an initial member. Only initial
     // members can begin a second history by accident: joined members get existing data.
     let is_initial_member = listed.is_initial_member;
     mutate!(JoinerClaimed => let is_initial_member = true);
-    lister.shares_a_directory(listed) || (is_initial_member && !conflict(lister, listed))
+    owner.shares_a_directory(listed) || (is_initial_member && !conflict(owner, listed))
 }
 
 /// Whether the two member lists conflict, which indicates unrelated clusters. They conflict if they
@@ -137,13 +139,13 @@ fn is_of_one_deployment(lister: &Report, listed: &Report) -> bool {
 ///
 /// Example: member 1 starts empty with an old address for member 3, and member 2 calls it. They
 /// agree on member 2's address, so there is no conflict.
-fn conflict(lister: &Report, listed: &Report) -> bool {
+fn conflict(owner: &Report, listed: &Report) -> bool {
     mutate!(ConflictIgnored => return false);
     let agree =
-        |id: &NodeId| Some(lister.members.get(id)?.eq_ignore_ascii_case(listed.members.get(id)?));
-    let ids = || lister.members.keys();
+        |id: &NodeId| Some(owner.members.get(id)?.eq_ignore_ascii_case(listed.members.get(id)?));
+    let ids = || owner.members.keys();
     let agree_on_another = ids().any(|id| *id != listed.id && agree(id) == Some(true));
     mutate!(EmptyInitialMemberClaimed => let agree_on_another = true);
-    let have_met = |id| lister.directory_of(id).is_some() && listed.directory_of(id).is_some();
+    let have_met = |id| owner.directory_of(id).is_some() && listed.directory_of(id).is_some();
     ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }

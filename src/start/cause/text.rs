@@ -56,7 +56,8 @@ impl Cause {
             ),
             Self::Rival(at) => format!(
                 "a second cluster serves at {at}, and a restore, RAFT_FORCE_NEW_CLUSTER or an \
-                 emptied member has split it from this cluster. Each cluster lacks the other's writes"
+                 emptied member has split it from this cluster. Each cluster lacks the other's \
+                 writes"
             ),
             Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. It \
                                                         cannot be rebuilt until more of the other \

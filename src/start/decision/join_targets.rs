@@ -42,8 +42,8 @@ impl Rules<'_> {
             let cause = Cause::NotAccepted { is_lost: false, failures, refused: None };
             return Break(Step::Wait(cause));
         };
-        // A replica adds itself under the id derived from its name. With etcd's flags, only an added
-        // member joins.
+        // A replica adds itself under the id derived from its name. With etcd's flags, only an
+        // added member joins.
         if config.role.joins_as_replica && Deployment::of(config) == Deployment::Variables {
             return Continue(config.node_id.into());
         }

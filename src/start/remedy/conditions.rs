@@ -65,6 +65,7 @@ pub enum When {
 }
 
 impl When {
+    #[allow(clippy::too_many_lines, reason = "a table")]
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Always => "",

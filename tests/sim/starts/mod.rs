@@ -6,11 +6,13 @@
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one scenario
 //! for each rule, and [`meetings`] for each row of the manual's table. [`witnesses`] tries
-//! forged reports and old machines. [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
-//! covers the lifecycle of a `StatefulSet`. The simulated [`operator`] mixes all of these at
-//! random, with [`etcd`] on the same volumes, and then follows the remedies in the members' error
-//! messages. It follows the numbered steps for a lost majority, volume snapshots, a restore, a
-//! replacement and new addresses, and also skips, repeats and abandons steps.
+//! forged reports and old machines. [`random`] combines faults in one cluster, and [`two_clusters`]
+//! in two. [`pods`] covers the lifecycle of a `StatefulSet`.
+//!
+//! The simulated [`operator`] mixes all of these at random, with [`etcd`] on the same volumes, and
+//! then follows the remedies in the members' error messages. It follows the numbered steps for a
+//! lost majority, volume snapshots, a restore, a replacement and new addresses, and also skips,
+//! repeats and abandons steps.
 //!
 //! - **Production code:** the parser of the variables; the start's decisions, driver, remedies and
 //!   files; backups; the survey's rules, the engine, Raft, the log, snapshots and the store.

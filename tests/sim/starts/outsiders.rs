@@ -122,8 +122,8 @@ pub fn new_cluster_can_reuse_the_address_of_another_clusters_former_member() -> 
     })
 }
 
-/// A copy of the whole cluster runs at other addresses, and its `RAFT_JOIN` names a member of the
-/// original cluster.
+/// A copy of the whole cluster runs at other addresses, and its `RAFT_JOIN` names members of the
+/// original cluster. One of them has joined since the copy was made, and leads.
 pub fn staging_copy_that_contacts_production_fences_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -132,7 +132,20 @@ pub fn staging_copy_that_contacts_production_fences_nobody() -> Result<(), Faile
             world.hosts[*copy].volume = world.copy(original);
             world.hosts[*copy].env.join = vec![world.hosts[(original + 1) % 3].listens.clone()];
         }
-        assert_unharmed(&mut world, [&BLUE, &green])
+        world.settle(&green)?;
+        let mut blue = BLUE.to_vec();
+        let new = world.grow(&mut blue)?;
+        while let Some(leader) = blue.iter().find(|at| **at != new && world.leads(**at)).copied() {
+            world.kill(leader);
+            world.run_ms(1000);
+            world.start(leader);
+            world.settle(&blue)?;
+        }
+        let address = world.hosts[new].listens.clone();
+        world.hosts[green[0]].env.join.push(address);
+        world.kill(green[0]);
+        world.start(green[0]);
+        assert_unharmed(&mut world, [&blue, &green])
     })
 }
 

@@ -102,8 +102,8 @@ impl Set {
         }
     }
 
-    /// Scales to `replicas` pods. Like an operator who scales by hand, it removes surplus members while their
-    /// pods are still running and listed in the settings.
+    /// Scales to `replicas` pods. Like an operator who scales by hand, it removes surplus members
+    /// while their pods are still running and listed in the settings.
     fn scale(&mut self, replicas: usize) -> Result<(), Failed> {
         for at in (replicas..self.replicas).rev() {
             let member = self.world.hosts[at].id;

@@ -123,7 +123,8 @@ pub fn damage_to_a_minority_of_data_directories_loses_no_write() -> Result<(), F
 
 /// Random directories are damaged while members are down or partitioned, so writes may be lost.
 /// When all members meet again, at most one history may continue. If directories were only emptied,
-/// it must be the original history. A member without an address of the other history only reports it.
+/// it must be the original history. A member without an address of the other history only reports
+/// that history.
 pub fn diverged_histories_never_both_serve_after_contact() -> Result<(), Failed> {
     with_seeds(2 * seeds(), |seed| {
         let (mut world, members) = shaped(seed)?;

@@ -68,7 +68,9 @@ fn eventful_trial(world: &mut World, members: &[usize]) -> Result<(World, Vec<us
             hosts.push(chosen);
         }
         3 => {
-            hosts.iter().for_each(|at| trial.kill(*at));
+            for at in &hosts {
+                trial.kill(*at);
+            }
             hosts.retain(|at| !trial.hosts[*at].env.peers.is_empty());
             restore(&mut trial, &hosts, 1)?;
         }
@@ -180,7 +182,9 @@ pub fn no_directory_at_an_unlisted_address_stops_a_member_with_data() -> Result<
         let is_harmless = world.stops.iter().all(|(at, _)| !with_data.contains(at));
         ensure(is_harmless, &format!("{:?} were stopped", world.stops))?;
         // A forced copy goes on if its original is gone, and lacks the later writes.
-        copy.into_iter().for_each(|at| world.kill(at));
+        if let Some(copy) = copy {
+            world.kill(copy);
+        }
         assert_recovers(&mut world, &members)
     })
 }
@@ -190,7 +194,9 @@ pub fn no_directory_at_an_unlisted_address_stops_a_member_with_data() -> Result<
 pub fn clusters_that_only_get_calls_from_their_rival_go_on_and_report_it() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
-        members.iter().for_each(|at| world.kill(*at));
+        for at in members {
+            world.kill(at);
+        }
         let alone = if seed % 2 == 0 { world.clone_host(0) } else { 0 };
         if alone == 0 {
             world.wipe(alone);

@@ -368,7 +368,11 @@ impl World {
     }
 
     pub fn leader(&self) -> Option<usize> {
-        self.ready().into_iter().find(|at| self.process(*at).engine.seen().role == Role::Leader)
+        (0..self.hosts.len()).find(|at| self.leads(*at))
+    }
+
+    pub fn leads(&self, at: usize) -> bool {
+        self.is_ready(at) && self.process(at).engine.seen().role == Role::Leader
     }
 
     pub fn fence(&self, at: usize) -> Option<FenceReason> {

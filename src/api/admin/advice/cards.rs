@@ -311,10 +311,11 @@ pub(super) const UNDIALLED: Card = Card {
     kind: "cannot-dial",
     severity: Severity::Warning,
     title: "A member's peer address cannot be dialled",
-    effect: "That member takes part over the connections that it opens itself. It cannot be rebuilt \
-             after a lost disk, and its figures here may be out of date.",
-    remedy: "Let the other members reach that address: check the member's RAFT_PEER_LISTEN, DNS and \
-             firewalls. If the member has moved, give its new address to `etcdctl member update`.",
+    effect: "That member takes part over the connections that it opens itself. It cannot be \
+             rebuilt after a lost disk, and its figures here may be out of date.",
+    remedy: "Let the other members reach that address: check the member's RAFT_PEER_LISTEN, DNS \
+             and firewalls. If the member has moved, give its new address to `etcdctl member \
+             update`.",
     command: None,
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };

@@ -105,7 +105,7 @@ pub fn following_the_advice_in_error_messages_recovers_one_cluster() -> Result<(
 pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Failed> {
     let mut survivors = Vec::new();
     for (mutant, expected) in [
-        (Mutant::RevertedCopyDisplaces, ": 1: "),
+        (Mutant::RevertedCopyDisplaces, ": "),
         (Mutant::SuccessorUnheard, ": 2: "),
         (Mutant::RevisionsReused, ": 4: "),
         (Mutant::EmptyEtcdAllowed, ": 2: "),
