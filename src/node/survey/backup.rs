@@ -6,7 +6,6 @@ use crate::testpoints::mutate;
 
 use super::Survey;
 use super::report::{LogView, Report};
-use super::types::Settings;
 
 /// The multiplier for hash mixing. It is odd, so different inputs give different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -70,9 +69,9 @@ impl NamedBackup {
 impl Survey {
     /// `None` without `RAFT_RESTORE`, and until the member has its cluster's data and lineage.
     pub fn restore_outcome(&self, log: &LogView) -> Option<RestoreOutcome> {
-        let Settings { backup, cluster_id, lineage, .. } = &self.settings;
-        let backup = backup.filter(|_| log.has_history())?;
-        Some(backup.outcome(*cluster_id, lineage.family, &lineage.ancestry))
+        let backup = self.settings.backup.filter(|_| log.has_history())?;
+        let lineage = &self.settings.lineage;
+        Some(backup.outcome(self.settings.cluster_id, lineage.family, &lineage.ancestry))
     }
 }
 
