@@ -36,7 +36,24 @@ impl Cause {
         if let Some(at) = restore.filter(|_| config.restore.is_some()) {
             remedy.choices.splice(at..=at, self.missing_restore_steps(config).choices);
         }
-        remedy
+        if self.may_be_drill(config) { for_possible_drill(remedy) } else { remedy }
+    }
+
+    /// Whether a restore drill with a copy of a member's settings can have this cause. The cluster
+    /// that the drill's settings name is then production.
+    fn may_be_drill(&self, config: &Config) -> bool {
+        let meets_cluster = match self {
+            Self::Stalled(Stall::NoLeader { has_data, .. }) => !has_data,
+            Self::Stalled(Stall::InitialMembers(_) | Stall::NoData | Stall::LeftOut(_))
+            | Self::Restoring { .. }
+            | Self::Unlisted
+            | Self::NotAccepted { .. }
+            | Self::Declined(..)
+            | Self::Rival(_)
+            | Self::OtherOrigin { .. } => true,
+            _ => false,
+        };
+        meets_cluster && config.restore.is_some() && config.pod.is_none()
     }
 
     fn missing_restore_steps(&self, config: &Config) -> Remedy {
@@ -132,11 +149,7 @@ impl Cause {
                 Remedy::of(When::Always, [OnAllMembers(vec![ForbidBootstrap])])
                     .see("\"Scaling\" in deploy/README.md")
             }
-            Self::OtherOrigin { .. } => {
-                Remedy::of(When::ToServeBackup, [Correct(Correction::OwnCluster)])
-                    .or(When::ToChangeThatCluster, [Unset(Variable::Restore), StartAgain])
-                    .see("\"Rehearse a restore\" in docs/backup.md")
-            }
+            Self::OtherOrigin { .. } => without_restore(),
             Self::Unlisted => Remedy::of(When::Always, [AddMember]),
             Self::NotAccepted { refused: Some((by, Why::OtherAddress(id))), .. } => {
                 Remedy::of(When::HasMoved, [UpdateAddress(*id)])
@@ -266,6 +279,26 @@ impl Cause {
                 .or(When::ToImportStaleFiles, [ImportStaleFiles]),
         }
     }
+}
+
+/// Puts the way to a cluster of its own before the other choices. No choice may give the process a
+/// place in the cluster while `RAFT_RESTORE` is set, because a drill would take that place.
+fn for_possible_drill(mut remedy: Remedy) -> Remedy {
+    let gives_place = |action: &Action| matches!(action, TakeId(_) | AddMember | UpdateAddress(_));
+    if remedy.choices.iter().any(|choice| choice.actions.iter().any(gives_place)) {
+        remedy = without_restore();
+    }
+    if let Some(first) = remedy.choices.first_mut().filter(|first| first.when == When::Always) {
+        first.when = When::Otherwise;
+    }
+    let drill = Remedy::of(When::IsDrill, [Correct(Correction::OwnCluster)]);
+    remedy.choices.splice(..0, drill.choices);
+    remedy
+}
+
+fn without_restore() -> Remedy {
+    Remedy::of(When::ToChangeThatCluster, [Unset(Variable::Restore), StartAgain])
+        .see("\"Rehearse a restore\" in docs/backup.md")
 }
 
 /// Applies `steps` to all members while they are stopped, so that none runs with a partial change.

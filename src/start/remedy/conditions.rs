@@ -19,6 +19,7 @@ pub enum When {
     VolumeIsLost,
     MissingDataIsLost,
     CopyIsForeign,
+    IsDrill,
     IsClusterToJoin,
     ReporterIsUnrelated,
     ImporterIsDown,
@@ -39,7 +40,6 @@ pub enum When {
     ToForceAnyway,
     ToFinishRestore,
     ToAbandonRestore,
-    ToServeBackup,
     ToChangeThatCluster,
     ToUndoRestore,
     ToRebuildHere,
@@ -88,6 +88,9 @@ impl When {
             Self::VolumeIsLost => "If the volume is lost",
             Self::MissingDataIsLost => "If the missing members' data are lost for good",
             Self::CopyIsForeign => "If this copy is not the cluster's data",
+            Self::IsDrill => {
+                "If this is a drill, or the backup is to be served beside a running cluster"
+            }
             Self::IsClusterToJoin => "If that is the cluster to join",
             Self::ReporterIsUnrelated => "If that member belongs to another cluster",
             Self::ImporterIsDown => "If the importing member is down",
@@ -98,7 +101,8 @@ impl When {
             Self::AddressesHaveChanged => "If the members run at other addresses now",
             Self::InitialMemberIsGone => "If an initial member is gone for good",
             Self::RestoreSettingsDiffer => {
-                "If the initial members run, and the restore makes no progress"
+                "If the whole cluster is to lose its writes after the backup, all initial members \
+                 run, and the restore makes no progress"
             }
             Self::NoPodHasEtcdData => "If no pod has etcd's data",
             Self::FileIsUnreadable => "If this user may not read the file",
@@ -110,7 +114,6 @@ impl When {
             Self::ToForceAnyway => "To continue without those voters anyway",
             Self::ToFinishRestore => "To finish the restore, and lose any writes after the backup",
             Self::ToAbandonRestore => "To abandon the restore",
-            Self::ToServeBackup => "To serve the backup, as in a drill",
             Self::ToChangeThatCluster => {
                 "Only if this machine is no drill, and its clients may change that cluster's data"
             }

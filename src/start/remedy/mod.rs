@@ -290,9 +290,9 @@ impl Action {
                 "correct --initial-cluster".into()
             }
             (Deployment::EtcdFlags, Self::Correct(Correction::OwnCluster)) => {
-                "start this process with an empty --data-dir, its own --initial-cluster-token, \
-                 --initial-cluster-state=new, and only the machines of the restore in \
-                 --initial-cluster"
+                "leave that cluster alone, and start this process with an empty --data-dir, its \
+                 own --initial-cluster-token and addresses, --initial-cluster-state=new, and only \
+                 the drill's machines in --initial-cluster"
                     .into()
             }
             (Deployment::EtcdFlags, Self::Unset(Variable::Force)) => {

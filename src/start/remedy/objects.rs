@@ -45,12 +45,14 @@ impl Correction {
             Self::OwnAddress => "choose another address",
             Self::CopiedSettings => {
                 "stop this process, move the contents of its data directory away, and give it its \
-                 own token and addresses (\"Rehearse a restore\" in docs/backup.md)"
+                 own token, addresses and RAFT_PEERS, without RAFT_JOIN \
+                 (\"Rehearse a restore\" in docs/backup.md)"
             }
             Self::OwnCluster => {
-                "start this process with an empty data directory, its own RAFT_CLUSTER_TOKEN, \
-                 RAFT_BOOTSTRAP=all, and only the machines of the restore in RAFT_PEERS (without \
-                 RAFT_JOIN, RAFT_REPLACES, RAFT_ROLE or RAFT_ARCHIVE_URL)"
+                "leave that cluster alone, and start this process with an empty data directory, \
+                 its own RAFT_CLUSTER_TOKEN and addresses, RAFT_BOOTSTRAP=all, and only the \
+                 drill's machines in RAFT_PEERS (without RAFT_JOIN, RAFT_REPLACES, RAFT_ROLE or \
+                 RAFT_ARCHIVE_URL)"
             }
             Self::Reachability => {
                 "let the members reach this process at that address: check RAFT_PEER_LISTEN, DNS \

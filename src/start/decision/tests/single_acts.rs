@@ -262,6 +262,29 @@ fn process_with_a_backup_asks_for_a_place_only_in_a_cluster_that_began_with_that
 }
 
 #[test]
+fn process_with_a_backup_is_first_told_how_to_run_a_drill_and_never_how_to_take_a_place() {
+    let declined = |why| Cause::Declined(address("a:1"), Declined { why, text: String::new() });
+    let refused = Some((address("a:1"), Why::OtherAddress(id(4))));
+    for (cause, advises_place) in [
+        (declined(Why::IdInUse), true),
+        (declined(Why::IdSpent(id(5))), true),
+        (Cause::NotAccepted { is_lost: true, failures: Vec::new(), refused }, true),
+        (Cause::Unlisted, true),
+        (Cause::Stalled(Stall::LeftOut("a:1".into())), true),
+        (Cause::Restoring { failures: Vec::new() }, false),
+        (not_joined(&[]), false),
+    ] {
+        for (more, is_drill) in [(AUTO, true), ("", false)] {
+            let config = config(&format!("{JOINER} {more}"));
+            let text = cause.remedy(&config).render(&config);
+            let names_place = text.contains("RAFT_NODE_ID") || text.contains("etcdctl member");
+            assert_eq!(text.starts_with("If this is a drill"), is_drill, "{text}");
+            assert_eq!(names_place, advises_place && !is_drill, "{text}");
+        }
+    }
+}
+
+#[test]
 fn only_a_sole_initial_member_that_may_bootstrap_could_form_a_cluster_alone() {
     let launched_alone = format!(
         "NODE_ID=auto NODE_NAME=a ETCD_DATA_DIR=/e DATA_DIR=/e/r PEERS={}=a:1",
