@@ -290,7 +290,7 @@ impl Task {
             self.record_fence(finding, peer_report);
         }
         if let Some(finding) = finding {
-            self.on_finding(finding, self.survey.locate(from, peer_report), peer_report);
+            self.on_finding(finding, from, peer_report);
         }
         if !was_fenced && let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
             let (peer, addr) = (peer_report.id.get(), peer_report.address.as_str());
@@ -332,17 +332,18 @@ impl Task {
         }
     }
 
-    fn on_finding(&mut self, finding: Finding, address: &str, peer_report: &Report) {
+    fn on_finding(&mut self, finding: Finding, from: ReportSource, peer_report: &Report) {
         if finding == Finding::Recreated
             && let Err(error) = self.member.directories.locked().forget(peer_report.id)
         {
             warn!(%error, "could not delete the record of a peer's earlier data directory");
         }
         let Report { id, cluster_id, last, process, .. } = peer_report;
+        let (address, origin) = (self.survey.locate(from, peer_report), from.address());
         if self.is_unlogged(address, finding, *process) {
             let (peer, cluster) = (id.get(), format!("{cluster_id:016x}"));
             let what = describe(&self.config, finding, address);
-            warn!(peer, addr = address, cluster, peer_last = %last, "{what}");
+            warn!(peer, addr = address, origin, cluster, peer_last = %last, "{what}");
         }
     }
 
@@ -540,10 +541,9 @@ fn describe(config: &Config, finding: Finding, address: &str) -> String {
              in docs/recovery.md"
         }
         Finding::OtherHistory => {
-            "a peer belongs to a cluster that began later than this member's, with the same \
-             settings. That peer stops only if this process answers at this member's address. If \
-             this machine is left from an earlier installation, stop it. Otherwise see \"Two \
-             histories\" in docs/recovery.md"
+            "a peer has a different data directory from the one recorded for it. This member goes \
+             on with its data. If either side is a machine of an earlier installation, stop that \
+             side. Otherwise see \"Two histories\" in docs/recovery.md"
         }
         Finding::Recreated => {
             "a peer got a new data directory. That is harmless, because this member has no data yet"

@@ -60,7 +60,7 @@ pub(crate) struct Conditions {
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
     /// The peer addresses at which the member has found a second serving cluster.
     pub(crate) rivals: Vec<String>,
-    /// The addresses of processes that claim a history which would replace the member's.
+    /// The addresses of processes with another history that claim a place in this cluster.
     pub(crate) claimants: Vec<String>,
     /// The peers that have been connected to the member for some seconds, but only by dialling it.
     pub(crate) undialled_peers: BTreeSet<u64>,

@@ -80,14 +80,15 @@ impl Survey {
         let finding = if meeting.is_witness(&self.settings) {
             self.respond(relation, &meeting, local.now_ms)
         } else {
-            response::to_hearsay(relation)
+            let finding = response::to_hearsay(relation);
+            let is_usurper = own.is_apart_from(sender) && location != sender.address;
+            if finding == Some(Finding::Unconfirmed) || (is_usurper && sender.has_history()) {
+                self.claimants.record(sender.process, from.address(), local.now_ms);
+            }
+            finding
         };
         match finding {
             Some(Finding::Stranger | Finding::Unconfirmed) if is_rival => Some(Finding::Rival),
-            Some(Finding::Unconfirmed) => {
-                self.claimants.record(sender.process, location, local.now_ms);
-                finding
-            }
             None if sender.is_rolled_back && own.knows(sender) => Some(Finding::RolledBack),
             other => other,
         }

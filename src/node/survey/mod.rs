@@ -105,7 +105,6 @@ pub struct Survey {
     peers: Peers,
     clones: Clones,
     rivals: Rivals,
-    /// The senders of [`Finding::Unconfirmed`].
     claimants: Rivals,
     schedule: Schedule,
     /// When this member last had a leader.
@@ -182,7 +181,8 @@ impl Survey {
         self.rivals.addresses()
     }
 
-    /// The addresses of the processes whose reports would stop this member if they were witnesses.
+    /// Where the processes run that have another history, and are no witnesses: they would stop
+    /// this member, or they advertise an address at which they do not answer.
     pub fn claimants(&self) -> Vec<String> {
         self.claimants.addresses()
     }

@@ -108,6 +108,14 @@ pub enum ReportSource<'a> {
     },
 }
 
+impl<'a> ReportSource<'a> {
+    /// Where the report came from, whatever address its sender advertises.
+    pub(crate) fn address(self) -> &'a str {
+        let (Self::Asked(address) | Self::Called { origin: address }) = self;
+        address
+    }
+}
+
 /// The extent to which a member takes part in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Participation {

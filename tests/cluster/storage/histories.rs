@@ -127,7 +127,7 @@ async fn emptied_majority_with_new_writes_stops_when_a_member_with_the_old_data_
     for id in [1, 2] {
         assert_fenced(cluster.member(id), "there are two histories").await;
     }
-    cluster.member(3).logged("a cluster that began later than this member's").await;
+    cluster.member(3).logged("a peer has a different data directory").await;
     cluster.kill(3);
     for id in [1, 2] {
         cluster.member(id).clear_log();

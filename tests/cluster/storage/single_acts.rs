@@ -58,7 +58,7 @@ async fn forcing_a_second_new_cluster_from_an_old_volume_copy_is_refused() {
     assert_eq!(cluster.member(1).exit(TIMEOUT).await.code(), Some(78));
     cluster.member(1).logged("a new cluster was already forced").await;
     cluster.restart(1);
-    doctor_says(cluster.member(1), 1, "claims to have its real data").await;
+    doctor_says(cluster.member(1), 1, "claims a place in this cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

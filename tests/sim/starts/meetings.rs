@@ -29,14 +29,14 @@ const ROWS: &[(&str, &str, &[Scenario])] = &[
     ("A rollback has led to a leader", "a member that has those writes", &[contradicted]),
     ("A copy of a member's directory", "the copy", &[cloned, cloned_and_forced]),
     ("Emptied members have formed", "the new cluster", &[two_histories]),
-    ("Emptied members have restored", "the second restore", &[restored_twice]),
+    ("A restore was repeated", "the second restore", &[restored_twice]),
     ("A survivor was forced, and", "the members that return", &[forced]),
     ("Two survivors were forced, one", "the earlier cluster", &[forced_twice]),
     ("Two survivors were forced, and", "the later cluster", &[forced_beside_grown_force]),
     ("Most machines were restored", "the old machine", &[restored_in_place]),
-    ("A backup was restored on one old machine", "the old machines", &[booted_beside_restore]),
+    ("A restore has moved the cluster", "the old machines", &[booted_beside_restore]),
     (
-        "A restored cluster meets",
+        "A restored cluster runs beside",
         "nobody",
         &[serving_beside_restore, booted_beside_other_ids, restored_minority],
     ),
@@ -48,10 +48,9 @@ const ROWS: &[(&str, &str, &[Scenario])] = &[
 pub fn members_stop_as_the_table_in_the_manual_says() -> Result<(), Failed> {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/recovery.md"))?;
     let (_, section) = page.split_once("# Who stops\n").ok_or("the page lacks the table")?;
-    let lines = section.lines().skip_while(|line| !line.starts_with('|'));
+    let lines = section.lines().take_while(|line| !line.starts_with('#'));
     let rows: Vec<Vec<&str>> = lines
-        .take_while(|line| line.starts_with('|'))
-        .skip(2)
+        .filter(|line| line.starts_with("| ") && !line.starts_with("| what has happened"))
         .map(|line| line.trim_matches('|').split('|').map(str::trim).collect())
         .collect();
     ensure(rows.len() == ROWS.len(), "the table and the test differ in their rows")?;

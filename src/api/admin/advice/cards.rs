@@ -219,8 +219,9 @@ pub(super) const SECOND_CLUSTER: Card = Card {
              the other's writes.",
     remedy: "If a restore, RAFT_FORCE_NEW_CLUSTER or an emptied member split the cluster, choose \
              the cluster to keep. Stop the members of the other cluster, move the contents of \
-             their data directories away, and let them join. If the clusters are unrelated, \
-             correct the peer address, or remove the member that had that address.",
+             their data directories away, and let them join. If one side is left from an earlier \
+             installation, stop that side. If the clusters are unrelated, correct the peer \
+             address, or remove the member that had that address.",
     command: None,
     manual: "docs/recovery.md#two-clusters",
 };
@@ -228,8 +229,8 @@ pub(super) const SECOND_CLUSTER: Card = Card {
 pub(super) const OTHER_HISTORY: Card = Card {
     kind: "other-history",
     severity: Severity::Warning,
-    title: "A process outside this cluster claims to have its real data",
-    effect: "No change in service. If the claim is true, this cluster lacks that process's writes.",
+    title: "A process with another history claims a place in this cluster",
+    effect: "No change in service. This cluster lacks the writes of that process.",
     remedy: "If that is a machine of an earlier installation, or a copy, stop it. If this cluster \
              has formed anew on emptied disks, stop this cluster, and choose one of the histories.",
     command: None,

@@ -254,7 +254,7 @@ impl Advisor<'_> {
         for address in &conditions.rivals {
             self.find(&cards::SECOND_CLUSTER, id, &format!("found a second cluster at {address}"));
         }
-        for address in conditions.claimants.iter().filter(|at| !conditions.rivals.contains(at)) {
+        for address in conditions.claimants.iter().filter(|_| conditions.rivals.is_empty()) {
             self.find(
                 &cards::OTHER_HISTORY,
                 id,
