@@ -334,6 +334,9 @@ mod tests {
             .with_max_level(tracing::Level::INFO)
             .with_writer(move || sink.clone())
             .finish();
+        // A second dispatcher must exist. With only one, `tracing` asks the thread that first
+        // reaches a log statement whether to enable it, and other tests' threads disable it.
+        let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
         tracing::subscriber::with_default(subscriber, || {
             let now = Instant::now();
             report(&mut Reporter::new(Duration::from_millis(5), now, Timeline::default()), now);
