@@ -92,6 +92,11 @@ async fn member_restored_from_a_different_snapshot_serves_only_the_data_of_the_m
         cluster.member(id).start();
     }
     cluster.settled_among(&[1, 2]).await;
+    cluster.member(3).logged("did not begin with the backup in RAFT_RESTORE").await;
+    assert!(cluster.client(3).value("key").await.is_err());
+    cluster.kill(3);
+    cluster.member(3).unset("RAFT_RESTORE");
+    cluster.restart(3);
     // Member 3 refuses reads until the others have rebuilt it, so its first answer must be right.
     let first_answer = eventually("member 3 to answer a read", async || {
         cluster.client(3).value("key").await.map_err(|status| status.to_string())
