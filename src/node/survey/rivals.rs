@@ -37,9 +37,9 @@ impl Rivals {
         if sender.is_inquiry() {
             return false;
         }
-        self.0.remove(&sender.process);
-        self.forget(address);
         if !(own.is_apart_from(sender) && own.has_history() && sender.has_quorum()) {
+            self.0.remove(&sender.process);
+            self.forget(address);
             return false;
         }
         let is_related = own.has_common_past_with(sender);
@@ -52,7 +52,7 @@ impl Rivals {
 
     pub(super) fn record(&mut self, process: u64, address: &str, now_ms: u64) {
         self.forget(address);
-        if self.0.len() < RIVALS_MAX {
+        if self.0.len() < RIVALS_MAX || self.0.contains_key(&process) {
             self.0.insert(process, Rival { address: address.to_owned(), met_ms: now_ms });
         }
     }
