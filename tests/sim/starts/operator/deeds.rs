@@ -4,6 +4,7 @@
 use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
 use raft_node::raft::{Change, NodeId, TargetRole};
+use raft_node::start::cause::Cause;
 
 use crate::starts::answers::next_id;
 use crate::starts::machine::env::{Addresses, Deployment, Env, id_of};
@@ -154,7 +155,7 @@ impl Operator {
             LoseDisks | LoseMachine
                 if self.deployment == Deployment::Variables && !self.before_mistake.is_empty() => {}
             LoseDisks => some.iter().for_each(|at| self.lose_disk(*at)),
-            LoseMachine if self.hosts().len() > 1 => self.lose_machine(host),
+            LoseMachine if self.has_other_member(host) => self.lose_machine(host),
             Damage if self.world.hosts[host].process.is_some() => self.damage(host),
             Add { is_replica } => self.add(is_replica)?,
             Remove => self.remove(host)?,
@@ -245,6 +246,12 @@ impl Operator {
     pub(super) fn lose_disk(&mut self, at: usize) {
         self.world.forget_data(at);
         self.world.wipe(at);
+    }
+
+    /// Whether a host besides `at` is in service, and was not removed from the cluster.
+    fn has_other_member(&self, at: usize) -> bool {
+        let is_member = |other: usize| self.world.hosts[other].notice != Some(Cause::Removed);
+        self.hosts().into_iter().any(|other| other != at && is_member(other))
     }
 
     fn lose_machine(&mut self, at: usize) {
