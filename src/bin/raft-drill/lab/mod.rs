@@ -9,49 +9,32 @@
 //! - `judge` checks the record, and creates a `finding` for each mistake of the application.
 //! - `verdict` decides whether the run passed, and `report` presents the result.
 
-mod application;
-mod compose;
-mod fault;
-mod finding;
-mod instance;
-mod instance_faults;
-mod judge;
-mod ledger;
-mod load;
-mod login;
-mod members;
-mod monitor;
-mod outside;
-mod procfs;
-mod proxy;
-mod record;
-mod relay;
+mod check;
+mod etcd;
+mod faults;
+mod history;
+mod instances;
+mod plan;
 mod report;
 mod run;
-mod secrets;
-mod server;
-mod setup;
-mod shell;
-mod stage;
-mod testbed;
-mod times;
-mod traffic;
-mod verdict;
-mod waiting;
-mod wire;
+mod workload;
 
+use crate::lab::check::verdict;
+use crate::lab::check::verdict::Outcome;
+use crate::lab::instances::{compose, relay};
+use crate::lab::report::secrets::output;
+use crate::lab::report::{secrets, server, shell};
+use crate::lab::run::setup;
+use crate::lab::run::setup::{Mode, Setup};
+use crate::lab::run::waiting::interruption;
 use crate::shared::runtime;
 use crate::shared::verdict::{INCONCLUSIVE, USAGE};
 use clap::{Arg, Args, Subcommand};
 use raft_node::cli::client::TlsFlags;
 use raft_node::cli::local_path;
 use report::Report;
-use secrets::output;
-use setup::{Mode, Setup};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use verdict::Outcome;
-use waiting::interruption;
 
 const USUAL_URL: &str = "http://127.0.0.1:2378";
 
@@ -91,7 +74,7 @@ enum Command {
     /// Cause a fault in the lab that runs
     Fault {
         #[command(flatten)]
-        request: fault::Request,
+        request: faults::Request,
         #[command(flatten)]
         lab: Address,
     },

@@ -1,11 +1,12 @@
 //! What happened around a finding: faults, the client's calls, and the application's output.
 
-use crate::lab::fault::{Ms, member_name};
-use crate::lab::finding::Finding;
-use crate::lab::instance::Answer;
-use crate::lab::judge::{fault_at, quoted};
-use crate::lab::record::Record;
-use crate::lab::traffic::{Call, Ending, Method, Watch};
+use crate::lab::check::finding::Finding;
+use crate::lab::check::wording::quoted;
+use crate::lab::etcd::rules::fault_at;
+use crate::lab::history::Record;
+use crate::lab::history::instance::{Answer, Ms};
+use crate::lab::history::traffic::{Call, Ending, Method, Watch};
+use crate::shared::cluster::processes::member_name;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far an excerpt extends to one side of a finding.

@@ -1,10 +1,12 @@
 //! The report as one HTML page, without a script or an external resource.
 
 use super::{Report, escaped};
-use crate::lab::fault::{Ms, member_name};
-use crate::lab::judge::probes::{self, Mark, State};
-use crate::lab::record::Role;
-use crate::lab::verdict::Outcome;
+use crate::lab::check::probes;
+use crate::lab::check::probes::{Mark, State};
+use crate::lab::check::verdict::Outcome;
+use crate::lab::history::Role;
+use crate::lab::history::instance::Ms;
+use crate::shared::cluster::processes::member_name;
 use crate::shared::html::{PAGE, STYLE};
 use std::fmt::{self, Write as _};
 use std::ops::Range;
@@ -225,7 +227,7 @@ mod tests {
         let names = State::ALL.map(State::name).into_iter().chain(Mark::ALL.map(Mark::name));
         for class in names.map(|name| format!(".{name}")) {
             assert!(OWN_STYLE.contains(&class), "{class}");
-            assert!(include_str!("../page/lab.css").contains(&class), "{class}");
+            assert!(include_str!("page/lab.css").contains(&class), "{class}");
         }
     }
 }

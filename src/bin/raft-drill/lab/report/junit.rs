@@ -1,8 +1,8 @@
 //! The report as `JUnit` XML.
 
 use super::{Report, escaped};
-use crate::lab::finding::Rule;
-use crate::lab::verdict::{Outcome, Verdict};
+use crate::lab::check::finding::Rule;
+use crate::lab::check::verdict::{Outcome, Verdict};
 use clap::ValueEnum as _;
 use std::fmt::{self, Write as _};
 

@@ -3,16 +3,22 @@
 mod excerpt;
 mod html;
 mod junit;
+pub mod reduce;
+pub mod secrets;
+pub mod server;
+pub mod shell;
 
-use super::fault::{Fault, Ms};
-use super::finding::{Finding, Rule};
-use super::judge::probes::{Downtime, Takeover};
-use super::judge::{self, Recovery, quoted, seconds};
-use super::record::{Process, Record};
-use super::run::reduce;
-use super::secrets::{self, output};
-use super::shell;
-use super::verdict::{self, Charge, Outcome, Verdict};
+use crate::lab::check::charges::Charge;
+use crate::lab::check::finding::{Finding, Rule};
+use crate::lab::check::probes::{Downtime, Takeover};
+use crate::lab::check::proof;
+use crate::lab::check::verdict::{Outcome, Verdict};
+use crate::lab::check::wording::{quoted, seconds};
+use crate::lab::etcd::rules::{Recovery, fault_at};
+use crate::lab::faults::Fault;
+use crate::lab::history::instance::Ms;
+use crate::lab::history::{Process, Record};
+use crate::lab::report::secrets::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -105,7 +111,7 @@ impl<'r> Report<'r> {
             };
             all["successor"] = successor;
             all["takeover_ms"] = takeover_ms;
-            let mut tested = verdict::tested(&self.verdict.failovers);
+            let mut tested = proof::tested(&self.verdict.failovers);
             all["is_tested_failover"] = json!(tested.any(|failover| failover.fault == fault.id));
             all
         };
@@ -129,7 +135,7 @@ impl<'r> Report<'r> {
         });
         let verdict = json!({
             "outcome": outcome, "reason": reason, "summary": summary,
-            "failovers": verdict::tested(failovers).count(), "writes": writes,
+            "failovers": proof::tested(failovers).count(), "writes": writes,
             "findings": self.findings(), "faults": self.faults(),
             "text": self.lines().join("\n"),
         });
@@ -161,7 +167,7 @@ impl<'r> Report<'r> {
 
     /// The fault at which the findings of `charge` began, and their number.
     fn occasion(&self, Charge { finding, count, .. }: &Charge) -> String {
-        let fault = judge::fault_at(self.record, finding.at).map_or_else(
+        let fault = fault_at(self.record, finding.at).map_or_else(
             || "before the first fault".to_owned(),
             |fault| format!("at fault {}, {}", fault.id + 1, fault.title()),
         );
@@ -379,11 +385,12 @@ impl<'r> Report<'r> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fault::Kind;
-    use super::super::judge::tests::{call, read, record};
-    use super::super::traffic::{Call, Ending, Method};
-    use super::super::verdict::{Standard, decide};
     use super::*;
+    use crate::lab::check::standard::Standard;
+    use crate::lab::check::tests::{call, read, record};
+    use crate::lab::check::verdict::decide;
+    use crate::lab::faults::Kind;
+    use crate::lab::history::traffic::{Call, Ending, Method};
 
     #[test]
     fn lab_report_labels_an_inconclusive_run_with_the_word_void() {
@@ -402,7 +409,7 @@ mod tests {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
-        let mut record = Record { calls, ..record(Kind::Reset) };
+        let mut record = Record { calls, ..history(Kind::Reset) };
         record.output = [(10_260, "<b> pass<&>word".into()), (50_000, "later".into())].into();
         secrets::add("pass<&>word");
         let (record, verdict) = (&record, &decide(&record, &Standard::default()));

@@ -1,25 +1,27 @@
 //! `lab run`: plays a schedule of faults against a command.
 
-mod changer;
-mod ending;
+pub mod ending;
 mod player;
-pub mod reduce;
-mod schedule;
+pub mod setup;
+pub mod stage;
 mod start;
-mod supervisor;
+pub mod waiting;
 
-use super::application::command::{Application, Launcher};
-use super::compose::{Checked, ComposeArgs};
-use super::fault::Kind;
-use super::instance::InstanceId;
-use super::record::Record;
-use super::report::Report;
-use super::secrets::output;
-use super::setup::{Lab, Mode, Setup};
-use super::shell;
-use super::testbed::Testbed;
-use super::verdict::{self, Outcome, Verdict};
-use super::waiting::interruption;
+use crate::lab::check::verdict;
+use crate::lab::check::verdict::{Outcome, Verdict};
+use crate::lab::etcd::changer;
+use crate::lab::faults::schedule::{Origin, Scenario, Step};
+use crate::lab::faults::testbed::Testbed;
+use crate::lab::faults::{Kind, schedule};
+use crate::lab::history::Record;
+use crate::lab::history::instance::InstanceId;
+use crate::lab::instances::command::{Application, Launcher};
+use crate::lab::instances::compose::{Checked, ComposeArgs};
+use crate::lab::instances::processes::Supervisor;
+use crate::lab::report::secrets::output;
+use crate::lab::report::{Report, reduce, shell};
+use crate::lab::run::setup::{Lab, Mode, Setup};
+use crate::lab::run::waiting::interruption;
 use crate::shared::cluster::member::System;
 use crate::shared::runtime;
 use clap::{ArgGroup, Args};
@@ -29,13 +31,11 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use player::Player;
 use raft_node::cli::local_path;
-use schedule::{Origin, Scenario, Step};
 use std::ffi::OsString;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
-use supervisor::Supervisor;
 use tokio::time::{sleep, timeout};
 
 /// The timeout for `--verify`, which may have to compile first.
@@ -110,7 +110,7 @@ impl RunArgs {
         } else if is_new {
             give_to_folders_owner(&self.report);
         }
-        let record = &self.record(setup, compose, &self.scenario, false);
+        let record = &self.history(setup, compose, &self.scenario, false);
         let verdict = &verdict::decide(record, &setup.application.standard());
         let words = self.command.iter().map(|word| word.to_string_lossy().into_owned());
         let words: Vec<_> = words.chain(self.compose.subject()).collect();
@@ -143,7 +143,7 @@ impl RunArgs {
         }
         reduce::search(record, verdict, &shell::own_words(), |scenario| {
             output::progress(&format!("--reduce tries {}", scenario.name));
-            let record = self.record(setup, compose, scenario, true);
+            let record = self.history(setup, compose, scenario, true);
             let charges = verdict::decide(&record, &setup.application.standard()).charges;
             let failures = charges.iter().filter_map(reduce::failure).collect();
             (!record.course.is_interrupted).then_some(failures)

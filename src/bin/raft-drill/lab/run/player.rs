@@ -1,15 +1,15 @@
 //! Injects the faults of a schedule, and waits after each for the application to recover.
 
 use super::ending::Ending;
-use super::schedule::REST;
-use crate::lab::application::workload::Workload;
-use crate::lab::fault::{Ms, Request};
-use crate::lab::instance::{Instance, InstanceId, Life};
-use crate::lab::judge::recovery;
-use crate::lab::record::Record;
-use crate::lab::secrets::output;
-use crate::lab::testbed::Testbed;
-use crate::lab::waiting;
+use super::waiting;
+use crate::lab::check::recovery;
+use crate::lab::faults::Request;
+use crate::lab::faults::schedule::REST;
+use crate::lab::faults::testbed::Testbed;
+use crate::lab::history::Record;
+use crate::lab::history::instance::{Instance, InstanceId, Life, Ms};
+use crate::lab::report::secrets::output;
+use crate::lab::workload::Workload;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -128,7 +128,7 @@ fn has_target(record: &Record, request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::run::schedule::{Scenario, plan};
+    use crate::lab::faults::schedule::{Scenario, plan};
 
     #[test]
     fn fault_is_skipped_once_too_few_containers_are_left() {

@@ -1,11 +1,12 @@
 //! Waits for the application's start, before the first fault.
 
 use super::ending::Ending;
-use crate::lab::fault::Ms;
-use crate::lab::judge::warm_up::{self, Awaited};
-use crate::lab::record::Record;
-use crate::lab::secrets::output;
-use crate::lab::stage::Stage;
+use super::stage::Stage;
+use crate::lab::check::warm_up;
+use crate::lab::check::warm_up::Awaited;
+use crate::lab::history::Record;
+use crate::lab::history::instance::Ms;
+use crate::lab::report::secrets::output;
 use std::time::Duration;
 use tokio::time::sleep;
 

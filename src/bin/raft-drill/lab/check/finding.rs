@@ -1,0 +1,221 @@
+//! A finding, and the rules with their remedies.
+
+use crate::lab::history::instance::Ms;
+use crate::lab::history::traffic::{Call, Method};
+use clap::ValueEnum;
+use std::sync::Arc;
+
+/// `watches-piled-up` is proved once a client's watch count has risen after this many faults.
+pub const RISES_PROVED: usize = 3;
+
+#[derive(Clone, Debug)]
+pub struct Finding {
+    pub rule: Rule,
+    pub client: Arc<str>,
+    pub at: Ms,
+    /// The method of the offending call, or `None` if the finding is not about a call.
+    pub method: Option<Method>,
+    /// The affected key. Empty if there is none, as for a lease without keys.
+    pub key: Vec<u8>,
+    pub what: String,
+    /// Why the behaviour may be correct after all. If set, the finding is only a warning.
+    pub doubt: Option<&'static str>,
+}
+
+impl Finding {
+    pub fn at_call(rule: Rule, call: &Call, what: String, doubt: Option<&'static str>) -> Self {
+        let (client, key) = (call.client.clone(), call.key.clone());
+        Self { rule, client, at: call.sent, method: Some(call.method), key, what, doubt }
+    }
+
+    /// Creates a finding that is not tied to a particular call.
+    pub fn without_call(rule: Rule, client: &str, at: Ms, what: String) -> Self {
+        Self { rule, client: client.into(), at, method: None, key: Vec::new(), what, doubt: None }
+    }
+
+    /// Whether the finding rests on the application's own answers, and not on its traffic.
+    pub fn is_from_probe(&self) -> bool {
+        self.method.is_none() && self.rule != Rule::RetryStorm
+    }
+
+    pub fn is_like(&self, other: &Self) -> bool {
+        (self.rule, &self.client, &self.key) == (other.rule, &other.client, &other.key)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Rule {
+    Stalled,
+    NeverRecovered,
+    WatchAbandoned,
+    EventsSkipped,
+    EventsRepeated,
+    WatchStranded,
+    LeaseLost,
+    KeepAliveStopped,
+    RegistrationLost,
+    DeposedHolder,
+    WriteRepeated,
+    ReadWentBack,
+    NotReady,
+    WorkStopped,
+    RetryStorm,
+    WatchesPiledUp,
+    RegistrationUnleased,
+    SelfDeadlock,
+    LeaseNotRenewed,
+    TwoLeaders,
+    NoLeader,
+    WriteLost,
+    WriteDoubled,
+    SlowTakeover,
+    LongDowntime,
+    LeaseNotReleased,
+    NeedlessFailover,
+}
+
+impl Rule {
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+    }
+
+    /// The number of faults that a run needs to prove a violation of this rule.
+    pub fn faults_needed(self) -> usize {
+        if self == Self::WatchesPiledUp { RISES_PROVED } else { 1 }
+    }
+
+    #[allow(clippy::too_many_lines, reason = "a table")]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Stalled => {
+                "Give every call a deadline, and repeat it at another member. If your library \
+                 takes only one address, give it the load balancer's address, ETCD_BALANCER."
+            }
+            Self::NeverRecovered => {
+                "Catch the error, and go on at another member. Retry without a limit on the \
+                 attempts, and log in again if the token is refused. If the process ends by \
+                 design, give --restart."
+            }
+            Self::WatchAbandoned => {
+                "Whenever a watch ends or is refused, watch again from the last event's revision \
+                 plus one. If that is compacted, read the keys again. If the token is refused, \
+                 log in again, and open a new stream."
+            }
+            Self::EventsSkipped => {
+                "Resume from the last event's revision plus one, also after your own timeout. If \
+                 that is compacted, read the keys again."
+            }
+            Self::EventsRepeated => {
+                "Note the revision of each event, and resume from the last one plus one."
+            }
+            Self::WatchStranded => {
+                "Require a leader for the watch (`hasleader: true`; Go: `WithRequireLeader`), turn \
+                 on pings (Go: `DialKeepAliveTime`) or a timeout, and resume at another member."
+            }
+            Self::LeaseLost => {
+                "Give a keep-alive a deadline well below the time to live, and repeat it at \
+                 another member."
+            }
+            Self::KeepAliveStopped => {
+                "Keep sending keep-alives after an error. If the lease has ended, get a new one."
+            }
+            Self::RegistrationLost => {
+                "When the lease has ended (a keep-alive returns no time to live; Go: its channel \
+                 closes), get a new lease and put the key again. Retry that without a limit."
+            }
+            Self::DeposedHolder => {
+                "Write in a transaction that compares the creation revision of the lock's key \
+                 (Go: `Mutex.IsOwner`), and stop the work when that fails or the lease ends."
+            }
+            Self::WriteRepeated => {
+                "Put the write into a transaction that compares the key's revision."
+            }
+            Self::ReadWentBack => {
+                "Read without `serializable`, or switch to another member when a response has a \
+                 lower revision than an earlier response."
+            }
+            Self::NotReady => {
+                "Find what the application waits for. If it is only slow, raise \
+                 --recovery-timeout-s."
+            }
+            Self::WorkStopped => {
+                "Give each step of the work a deadline, and after an error release the lock or end \
+                 the session. If the work is meant to end, give --tolerate work-stopped."
+            }
+            Self::RetryStorm => "Pause before each retry, with exponential backoff.",
+            Self::WatchesPiledUp => {
+                "Cancel a watch before you replace it, because the library may resume it too."
+            }
+            Self::RegistrationUnleased => "Attach the new lease when you put the key again.",
+            Self::SelfDeadlock => {
+                "Name the key after its lease, so that a retry finds it. Before you queue under \
+                 another lease, revoke the first one, and stop its keep-alives."
+            }
+            Self::LeaseNotRenewed => {
+                "Keep the lease alive for as long as you hold the lock, and stop the work when the \
+                 lease ends."
+            }
+            Self::TwoLeaders => {
+                "Lead only until a deadline: the time of the last keep-alive that succeeded, plus \
+                 the time to live (Go: until `session.Done()`). After a campaign, and for as long \
+                 as you lead, check that your key still exists and that no older key does. A \
+                 daemon that outlives a frozen instance needs a watchdog."
+            }
+            Self::NoLeader => {
+                "After any error, and when the lease has ended, revoke the lease and campaign \
+                 again under a new one, without a limit on the attempts. If a takeover is only \
+                 slow, raise --recovery-timeout-s."
+            }
+            Self::WriteLost => {
+                "Acknowledge a write only once every possible successor has it. Store it under a \
+                 comparison with the leader's key, so that a deposed leader cannot succeed."
+            }
+            Self::WriteDoubled => {
+                "Store each write under an id of its own, so that a retry or a successor finds it \
+                 and does not add it again."
+            }
+            Self::SlowTakeover | Self::LongDowntime => {
+                "Shorten the leader's lease, release it at a shutdown, and let the standby watch \
+                 the leader's key."
+            }
+            Self::LeaseNotReleased => {
+                "On SIGTERM, stop the leader's work, and then revoke the lease."
+            }
+            Self::NeedlessFailover => {
+                "Repeat a failed call at another member, and lead until the lease's deadline."
+            }
+        }
+    }
+
+    /// The page and anchor in the manual that explain the remedy.
+    pub fn page(self) -> &'static str {
+        match self {
+            Self::Stalled | Self::ReadWentBack => "clients.md#connect",
+            Self::WatchAbandoned
+            | Self::EventsSkipped
+            | Self::EventsRepeated
+            | Self::WatchStranded
+            | Self::WatchesPiledUp => "clients.md#watches",
+            Self::LeaseLost
+            | Self::KeepAliveStopped
+            | Self::RegistrationLost
+            | Self::RegistrationUnleased => "clients.md#leases",
+            Self::DeposedHolder
+            | Self::SelfDeadlock
+            | Self::LeaseNotRenewed
+            | Self::TwoLeaders
+            | Self::NoLeader
+            | Self::WriteLost
+            | Self::SlowTakeover
+            | Self::LongDowntime
+            | Self::LeaseNotReleased
+            | Self::NeedlessFailover => "clients.md#locks",
+            Self::NeverRecovered
+            | Self::WriteRepeated
+            | Self::WriteDoubled
+            | Self::NotReady
+            | Self::WorkStopped
+            | Self::RetryStorm => "clients.md#what-to-retry",
+        }
+    }
+}

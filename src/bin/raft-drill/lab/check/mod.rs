@@ -1,0 +1,77 @@
+//! Judges a record. Nothing here reads a clock, or knows a process.
+
+pub mod charges;
+pub mod finding;
+pub mod probes;
+pub mod proof;
+pub mod recovery;
+pub mod standard;
+pub mod tally;
+#[cfg(test)]
+pub mod tests;
+pub mod verdict;
+pub mod warm_up;
+pub mod wording;
+
+use crate::lab::check::finding::Finding;
+use crate::lab::check::probes::{Downtime, Failover, Inquiry, Takeover, Writes};
+use crate::lab::check::tally::Tally;
+use crate::lab::etcd::rules::leased_keys::LeasedKeys;
+use crate::lab::etcd::rules::{Case, Recovery};
+use crate::lab::history::Record;
+use crate::lab::history::instance::Ms;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub struct Judgement {
+    /// All findings, ordered by time.
+    pub findings: Vec<Finding>,
+    pub tally: Tally,
+    /// For each fault, the client that took longest to recover.
+    pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
+    /// The application's downtime after each fault, if `--ready` or `--write` was given.
+    pub downtimes: Vec<Option<Downtime>>,
+    /// The change of the application's leader after each fault, or `None` if the leader stayed.
+    pub takeovers: Vec<Option<Takeover>>,
+    pub failovers: Vec<Failover>,
+    pub writes: Writes,
+    /// Notes on what remained untested or unknown. Untested rules are derived from `tally` instead.
+    pub notes: Vec<String>,
+    /// Why the probes' answers make the run inconclusive even if there is no finding.
+    pub unsettled: Option<&'static str>,
+}
+
+/// Applies all rules to `record`. `limit` is the recovery timeout.
+pub fn judge(record: &Record, limit: Ms) -> Judgement {
+    // Report nothing for an incomplete record: the missing calls could refute any finding.
+    if record.blind_spot.is_some() {
+        return Judgement::default();
+    }
+    let case = Case::new(record, limit);
+    let slowest = case.waits().into_iter().map(|waits| waits.into_iter().max()).collect();
+    let mut judgement = Judgement { slowest, ..Judgement::default() };
+    let leased_keys = LeasedKeys::new(&case);
+    Inquiry::new(&case, &leased_keys).judge(&mut judgement);
+    case.judge_calls(&mut judgement);
+    case.judge_refusals(&mut judgement);
+    case.judge_writes(&mut judgement);
+    case.judge_reads(&mut judgement);
+    case.judge_watches(&mut judgement);
+    case.judge_leases(&leased_keys, &mut judgement);
+    case.judge_locks(&leased_keys, &mut judgement);
+    case.judge_contenders(&leased_keys, &mut judgement);
+    case.judge_unheld_locks(&leased_keys, &mut judgement);
+    case.judge_work(&leased_keys, &mut judgement);
+    case.judge_storms(&mut judgement);
+    judgement.notes.extend(case.idle_faults());
+    judgement.tally.usage = tally::Usage::of(record, &judgement.tally);
+    for earlier in &record.course.findings {
+        let is_proved = |finding: &Finding| finding.is_like(earlier) && finding.doubt.is_none();
+        if !judgement.findings.iter().any(is_proved) {
+            let what = format!("{} The client recovered only after the next fault.", earlier.what);
+            judgement.findings.push(Finding { what, ..earlier.clone() });
+        }
+    }
+    judgement.findings.sort_by_key(|finding| finding.at);
+    judgement
+}

@@ -1,0 +1,102 @@
+//! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
+
+use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::Record;
+use crate::lab::history::instance::{Answer, Instance, InstanceId, Life, Ms, Period, Roster};
+use crate::lab::history::times::Times;
+use std::ops::Range;
+
+/// For this long after a freeze, an instance's claim to lead is ignored: it cannot know yet that it
+/// was frozen.
+const THAW_GRACE: Ms = 1000;
+
+pub struct Conduct {
+    pub running: Times,
+    pub frozen: Times,
+    /// The times in which the instance was running, and not wholly frozen.
+    pub acting: Times,
+    /// The times in which the instance was running, past its startup, and neither frozen nor cut
+    /// off.
+    pub able: Times,
+    pub ready: Times,
+    /// The times in which the instance reported that it leads, and could act.
+    pub leading: Times,
+    /// The times in which the instance certainly led: between two probes that both answered yes.
+    /// Times around a freeze or restart are excluded.
+    pub proved_leading: Times,
+    /// The times in which the instance reported that it does not lead, or could not act.
+    pub not_leading: Times,
+}
+
+impl Conduct {
+    pub fn of_all(record: &Record, end: Ms) -> Vec<Self> {
+        record.numbered().map(|(id, instance)| Self::new(record, id, instance, end)).collect()
+    }
+
+    fn new(record: &Record, id: InstanceId, instance: &Instance, end: Ms) -> Self {
+        let faults_of = |kind| {
+            record
+                .faults
+                .iter()
+                .filter(move |fault| fault.kind == kind && fault.instance == Some(id))
+        };
+        let lifetime = |life: &Life| life.began..life.ended.map_or(end, |at| at.min(end));
+        let running: Times = instance.lives.iter().map(lifetime).collect();
+        let time = |fault: &Fault| fault.from..fault.to.min(end);
+        let frozen: Times = faults_of(Kind::FreezeInstance).map(time).collect();
+        // Ignore answers while the whole instance is frozen, because a probe may read a stale file.
+        // Answers stay valid if some of its processes keep running.
+        let full_freezes = || faults_of(Kind::FreezeInstance).filter(|fault| !fault.has_survivors);
+        let acting = running.without(&full_freezes().map(time).collect());
+        let doubtful = full_freezes().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
+        let cut_off = faults_of(Kind::CutOff).chain(faults_of(Kind::Isolate)).map(time).collect();
+        let starting = starts(record, instance).collect();
+
+        let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
+        // Cut each period of leadership off at the instance's exit. Later positive answers are
+        // stale.
+        let proved = yes.filter_map(|period| {
+            let life = lifetime(instance.life_at(period.first.end).or(instance.lives.first())?);
+            Some(period.first.end.max(life.start)..period.last.start.min(life.end))
+        });
+        let said = |answer| instance.leads.times(answer, end).collect::<Times>();
+        let unable = Times::from(0..end).without(&running.without(&frozen));
+        Self {
+            able: running.without(&frozen).without(&cut_off).without(&starting),
+            ready: acting.and(&instance.ready.times(Answer::Yes, end).collect()),
+            leading: acting.and(&said(Answer::Yes)).without(&backdated(record, instance)),
+            proved_leading: proved.collect::<Times>().without(&doubtful),
+            not_leading: Times::union([&said(Answer::No), &unable]),
+            running,
+            frozen,
+            acting,
+        }
+    }
+}
+
+/// The times before a fault that a first "yes" of `--leads` covers only because its probe was in
+/// flight. Such a leadership counts from the fault, because a handover can be faster than a probe.
+fn backdated(record: &Record, instance: &Instance) -> Times {
+    let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
+    yes.filter_map(|Period { first, .. }| {
+        let fault = record.faults.iter().rfind(|fault| fault.from <= first.end)?;
+        (first.start < fault.from).then_some(first.start..fault.from)
+    })
+    .collect()
+}
+
+/// For each restart of the instance, the time span in which it was starting up. No span is longer
+/// than the instance's first startup.
+pub fn starts(record: &Record, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
+    let first_fault = record.faults.first().map_or(Ms::MAX, |fault| fault.from);
+    let is_asked = instance.ready.first_yes(0).is_some_and(|at| at < first_fault);
+    let up = move |life: &Life| {
+        let ready = instance.ready.first_yes(life.began).filter(|_| is_asked);
+        let joined = record.joined(life);
+        if is_asked { ready.zip(joined).map(|(a, b)| a.max(b)) } else { joined }
+    };
+    let first = instance.lives.first().filter(|_| record.roster == Roster::Started);
+    let usual = first.and_then(|life| Some(up(life)? - life.began)).unwrap_or_default();
+    let start = move |life: &Life| life.began..up(life).unwrap_or(Ms::MAX).min(life.began + usual);
+    instance.lives.iter().skip(1).map(start)
+}

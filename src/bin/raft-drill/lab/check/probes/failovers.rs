@@ -1,0 +1,226 @@
+//! Decides what each fault of the application's leader has proved.
+
+use super::readiness::are_standbys_ready;
+use super::{Gap, Inquiry, OVERLAP_MAX, Takeover};
+use crate::lab::etcd::rules::locks::{Tenure, locks};
+use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::instance::{Answer, InstanceId, Ms};
+use crate::lab::history::times::Times;
+use std::ops::Range;
+
+/// An instance's state at a fault is read from this long before it, because the fault affects a
+/// probe that is in flight.
+const JUST_BEFORE: Ms = 1000;
+/// A lock elects a leader only if it has been held for this long. Otherwise it may guard one job.
+const REIGN_MIN: Ms = 2000;
+
+/// A fault of the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Failover {
+    pub fault: usize,
+    /// The time until a successor led. Without a successor, the longest time without a leader.
+    pub took: Ms,
+    /// The part of `took` in which the cluster was available.
+    pub took_while_served: Ms,
+    /// Why the failover does not count as tested.
+    pub lack: Option<Lack>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lack {
+    /// Nothing shows that the instance was the leader.
+    Leader,
+    Standby,
+    Successor,
+    /// Nothing shows that the old leader stopped its work.
+    Abdication,
+}
+
+impl Lack {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Leader => {
+                "several instances acknowledged, so the leader is unknown; give --leads"
+            }
+            Self::Standby => "no standby was ready",
+            Self::Successor => "no other instance took over",
+            Self::Abdication => {
+                "the old leader may have worked on beside its successor; let --leads answer \
+                 without waiting for the cluster, or give --write and --read"
+            }
+        }
+    }
+}
+
+impl Inquiry<'_, '_> {
+    pub fn failovers(&self) -> Vec<Failover> {
+        let windows = self.case.windows().filter(|_| self.case.record.needs_failover());
+        windows.filter_map(|(fault, window)| self.failover(fault, &window)).collect()
+    }
+
+    /// A failover is tested if a standby was ready, a successor took over, and the old leader is
+    /// known to have stopped. Returns `None` for a fault that did not depose the leader.
+    fn failover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Failover> {
+        let deposes = fault.kind.has_goal() || fault.kind == Kind::DeleteKey;
+        let old = fault.instance.filter(|id| deposes && self.may_have_led(*id, fault))?;
+        let successor = self.successor(old, window).map(|(at, _)| at);
+        let lack = match successor {
+            None if self.is_hidden(old, window) => Some(Lack::Leader),
+            _ if !self.has_standby(old, fault.from) => Some(Lack::Standby),
+            None => Some(Lack::Successor),
+            Some(at) => (!self.has_stopped(old, fault, at)).then_some(Lack::Abdication),
+        };
+        let time = successor.map_or_else(|| self.longest_vacancy(window), |at| fault.from..at);
+        let took_while_served = self.service.within(&time).length();
+        Some(Failover { fault: fault.id, took: time.end - time.start, took_while_served, lack })
+    }
+
+    /// The instances that led just before `at`.
+    fn leaders_before(&self, at: Ms) -> Vec<InstanceId> {
+        let record = self.case.record;
+        if !record.course.asks_leads {
+            return record.ledger.acknowledgers(at).into_iter().collect();
+        }
+        let led = |id: &InstanceId| was(&self.conducts[id.index()].leading, at);
+        record.numbered().map(|(id, _)| id).filter(led).collect()
+    }
+
+    /// The one instance that is known to have led just before `at`.
+    pub fn sole_leader(&self, at: Ms) -> Option<InstanceId> {
+        match self.leaders_before(at)[..] {
+            [only] => Some(only),
+            _ if self.is_shared(at) => Some(self.election(at)?[0].1),
+            _ => None,
+        }
+    }
+
+    /// Whether the instances share the writes, so that an acknowledgement does not show a leader.
+    fn is_shared(&self, at: Ms) -> bool {
+        !self.case.record.course.asks_leads && self.leaders_before(at).len() > 1
+    }
+
+    /// The tenures of the lock that elects the leader at `at`, each with its instance, from the
+    /// current tenure on. Such a lock is a queue, or a key that another instance has asked for.
+    fn election(&self, at: Ms) -> Option<Vec<(Ms, InstanceId)>> {
+        let record = self.case.record;
+        let holder = |tenure: &Tenure| record.instance_of(&tenure.lease.renewed.client);
+        let is_contested = |tenure: &Tenure| {
+            let mut calls =
+                record.calls.iter().filter(|call| call.key == tenure.leased_key.put.key);
+            tenure.leased_key.is_queued
+                || calls.any(|call| record.instance_of(&call.client) != holder(tenure))
+        };
+        let elects = |tenure: &Tenure| {
+            tenure.time().contains(&at) && tenure.start.at + REIGN_MIN <= at && is_contested(tenure)
+        };
+        locks(record, self.leased_keys).filter(|(is_known, _)| *is_known).find_map(
+            |(_, tenures)| {
+                let since = &tenures[tenures.iter().position(elects)?..];
+                since.iter().map(|tenure| Some((tenure.start.at, holder(tenure)?))).collect()
+            },
+        )
+    }
+
+    /// Whether `id` may have led when `fault` hit it. If the instances share the writes, only a
+    /// lock can tell.
+    fn may_have_led(&self, id: InstanceId, fault: &Fault) -> bool {
+        if !self.is_shared(fault.from) {
+            return self.leaders_before(fault.from).contains(&id);
+        }
+        fault.aim.as_deref() != Some("standby")
+            && self.election(fault.from).is_none_or(|tenures| tenures[0].1 == id)
+    }
+
+    /// Whether a takeover from `old` could not be seen: the instances share the writes without a
+    /// lock, and the others may have gone on forwarding them to `old`.
+    fn is_hidden(&self, old: InstanceId, window: &Range<Ms>) -> bool {
+        self.is_shared(window.start)
+            && self.election(window.start).is_none()
+            && self.gone_at(old, window).is_none()
+    }
+
+    /// The first moment of `time` at which the instance was dead or wholly frozen.
+    pub fn gone_at(&self, id: InstanceId, time: &Range<Ms>) -> Option<Ms> {
+        let gone = Times::from(time.clone()).without(&self.conducts[id.index()].acting);
+        gone.spans().next().map(|span| span.start)
+    }
+
+    /// When which instance other than `old` first took over during `window`.
+    pub fn successor(&self, old: InstanceId, window: &Range<Ms>) -> Option<(Ms, InstanceId)> {
+        let ledger = &self.case.record.ledger;
+        let is_successor = |(at, id): &(Ms, InstanceId)| window.contains(at) && *id != old;
+        if self.case.record.course.asks_leads {
+            self.new_leaderships(window).filter(is_successor).min()
+        } else if !self.is_shared(window.start) {
+            ledger.acknowledgements(window.start).filter(is_successor).min()
+        } else if let Some(tenures) = self.election(window.start) {
+            let (elected, id) = tenures.into_iter().find(is_successor)?;
+            let acknowledged = ledger.acknowledgements(elected).map(|(at, _)| (at, id));
+            acknowledged.filter(is_successor).min()
+        } else {
+            let sent = ledger.sent_since(self.gone_at(old, window)?).iter();
+            let served = sent.filter_map(|entry| Some((entry.acknowledged()?, entry.instance)));
+            served.filter(is_successor).min()
+        }
+    }
+
+    /// The change of the leader during `window`, as the acknowledgements show it.
+    pub fn takeover_of_writes(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
+        let target = fault.instance.filter(|id| self.may_have_led(*id, fault));
+        let old = self.sole_leader(fault.from).or(target);
+        let successor = old.and_then(|old| self.successor(old, window));
+        let is_vacant =
+            self.case.record.course.asks_write && self.leaders_before(window.end).is_empty();
+        let takeover = successor.map(|(at, id)| Takeover::By(id, at - window.start));
+        takeover.or(is_vacant.then_some(Takeover::Never))
+    }
+
+    fn has_standby(&self, old: InstanceId, at: Ms) -> bool {
+        let record = self.case.record;
+        let must_be_ready = are_standbys_ready(record, &self.conducts);
+        record.numbered().filter(|(id, _)| *id != old).any(|(id, instance)| {
+            let conduct = &self.conducts[id.index()];
+            let joined = instance.life_at(at).and_then(|life| record.joined(life));
+            joined.is_some_and(|joined| joined <= at)
+                && was(&conduct.able, at)
+                && (!must_be_ready || was(&conduct.ready, at))
+        })
+    }
+
+    /// When the instance was first known not to lead since `since`: it said no, or it was dead or
+    /// wholly frozen. An answer counts from its arrival, because a probe may hang for long.
+    pub fn abdication(&self, id: InstanceId, since: Ms) -> Option<Ms> {
+        let record = self.case.record;
+        let mut periods = record.instances[id.index()].leads.periods.iter();
+        let denial = periods.find(|period| period.answer == Answer::No && period.last.end >= since);
+        let denied = denial.map(|period| period.first.end.max(since));
+        denied.into_iter().chain(self.gone_at(id, &(since..record.end))).min()
+    }
+
+    /// Whether the lab knows what the `old` leader did after the `takeover`: it stopped in time, it
+    /// said that it still led, which `two-leaders` judges, or an audit has checked its work.
+    fn has_stopped(&self, old: InstanceId, fault: &Fault, takeover: Ms) -> bool {
+        let mut audits = self.case.record.ledger.audits.iter();
+        audits.any(|audit| audit.began >= fault.to && !audit.has_failed())
+            || self.abdication(old, fault.from).is_some_and(|at| {
+                let unknown = Times::from(takeover..at);
+                unknown.without(&self.conducts[old.index()].proved_leading).length() <= OVERLAP_MAX
+            })
+    }
+
+    /// The longest time of `window` in which no instance was known to lead.
+    fn longest_vacancy(&self, window: &Range<Ms>) -> Range<Ms> {
+        let vacancies = if self.case.record.course.asks_leads {
+            self.leaderless_periods().into_iter().map(|Gap { time, .. }| time).collect()
+        } else {
+            self.pauses.clone()
+        };
+        let clip = |time: Range<Ms>| time.start.max(window.start)..time.end.min(window.end);
+        let within = vacancies.into_iter().map(clip).filter(|time| !time.is_empty());
+        within.max_by_key(|time| time.end - time.start).unwrap_or_default()
+    }
+}
+
+fn was(times: &Times, at: Ms) -> bool {
+    times.within(&(at.saturating_sub(JUST_BEFORE)..at)).length() > 0
+}

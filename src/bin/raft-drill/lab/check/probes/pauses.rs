@@ -1,0 +1,75 @@
+//! The downtime that `--write` shows: the pauses between acknowledgements.
+
+use super::{Downtime, Gap, Inquiry};
+use crate::lab::check::finding::{Finding, Rule};
+use crate::lab::check::wording::seconds;
+use crate::lab::etcd::rules::fault_at;
+use crate::lab::history::Record;
+use crate::lab::history::instance::Ms;
+use std::ops::Range;
+
+/// The last acknowledgement may precede a fault by this much, although that fault ends them.
+const LEAD: Ms = 1000;
+
+/// The time between each acknowledgement and the next, or the end of the run. The pauses that end
+/// before the first fault are left out.
+pub fn pauses(record: &Record) -> Vec<Range<Ms>> {
+    let times = record.ledger.acknowledgements(0).map(|(at, _)| at);
+    let mut times: Vec<Ms> = times.filter(|at| *at < record.end).chain([record.end]).collect();
+    times.sort_unstable();
+    let first_fault = record.faults.first().map_or(record.end, |fault| fault.from);
+    times.windows(2).map(|pair| pair[0]..pair[1]).filter(|time| time.end > first_fault).collect()
+}
+
+impl Inquiry<'_, '_> {
+    /// The index of the fault that caused `pause`.
+    fn cause(&self, pause: &Range<Ms>) -> usize {
+        let fault = fault_at(self.case.record, (pause.start + LEAD).min(pause.end - 1));
+        fault.map_or(0, |fault| fault.id)
+    }
+
+    /// For each fault, the longest pause while the cluster was available, and while it was not.
+    pub fn longest_pauses(&self) -> Vec<Option<Downtime>> {
+        let mut longest = vec![None::<Downtime>; self.case.record.faults.len()];
+        for pause in self.pauses.iter().filter(|pause| !pause.is_empty()) {
+            let Downtime { own, with_cluster } = self.downtime(&pause.clone().into());
+            let known = longest[self.cause(pause)].get_or_insert_default();
+            known.own = known.own.max(own);
+            known.with_cluster = known.with_cluster.max(with_cluster);
+        }
+        longest
+    }
+
+    fn gap(&self, pause: &Range<Ms>) -> Gap {
+        let time = pause.start.max(self.case.first_fault())..pause.end;
+        Gap::new(time, &self.chances, self.allowance)
+    }
+
+    /// The pause that lasts until the end of the record, unless a write that was sent after the
+    /// latest fault has just been acknowledged.
+    pub fn open_pause(&self) -> Option<Gap> {
+        let (record, pause) = (self.case.record, self.pauses.last()?);
+        let has_recovered = record.ledger.has_served_since(record.faults.last()?.to);
+        (!has_recovered || pause.start + LEAD < pause.end).then(|| self.gap(pause))
+    }
+
+    /// `no-leader` or `not-ready`: no write is acknowledged for longer than the allowance. The
+    /// finding is `no-leader` if the acknowledgements alone tell which of several instances leads.
+    pub fn long_pauses(&self) -> impl Iterator<Item = Finding> {
+        let record = self.case.record;
+        let is_leaderless = record.needs_failover() && !record.course.asks_leads;
+        let rule = if is_leaderless { Rule::NoLeader } else { Rule::NotReady };
+        let too_long = self.pauses.iter().filter(|pause| self.gap(pause).is_too_long());
+        too_long.map(move |pause| {
+            let what = format!(
+                "No write was acknowledged for {}. For {} of that time, the cluster was \
+                 available, and an instance could reach it. The lab allows {}.",
+                seconds(pause.end - pause.start),
+                seconds(self.gap(pause).counted),
+                seconds(self.allowance),
+            );
+            let at = pause.start.max(record.faults[self.cause(pause)].from);
+            Finding::without_call(rule, "the application", at, what)
+        })
+    }
+}

@@ -1,0 +1,208 @@
+//! The rules for `--ready` and for restarted instances, and the downtime of each fault.
+
+use super::conduct::Conduct;
+use super::{BLIP, Gap, Inquiry};
+use crate::lab::check::Judgement;
+use crate::lab::check::finding::{Finding, Rule};
+use crate::lab::check::wording::seconds;
+use crate::lab::etcd::rules::fault_at;
+use crate::lab::faults::Kind;
+use crate::lab::history::Record;
+use crate::lab::history::instance::{Instance, InstanceId, Ms, Roster};
+use crate::lab::history::times::Times;
+use std::ops::Range;
+
+/// How long one application instance may stay unready while others serve. A database instance, for
+/// example, may have to rewind its data before it rejoins.
+const REJOIN_MAX: Ms = 60_000;
+
+/// The downtime after one fault: the longest pause between acknowledgements, or without `--write`
+/// the time during which no instance was ready.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Downtime {
+    /// The application's downtime while the cluster was available.
+    pub own: Ms,
+    /// The downtime while the cluster was unavailable too, or a fault withheld its service.
+    pub with_cluster: Ms,
+}
+
+/// Whether the `--ready` probe succeeds for standby instances too. In some applications, only the
+/// leader is ready.
+pub fn are_standbys_ready(record: &Record, conducts: &[Conduct]) -> bool {
+    let calm = Times::from(0..record.faults.first().map_or(Ms::MAX, |fault| fault.from));
+    conducts.iter().fold(calm, |all, conduct| all.and(&conduct.ready)).length() > 0
+}
+
+impl Inquiry<'_, '_> {
+    pub fn judge_readiness(&self, judgement: &mut Judgement) {
+        let (record, down) = (self.case.record, self.down());
+        judgement.downtimes = if record.course.asks_write {
+            self.longest_pauses()
+        } else {
+            let of =
+                |window| record.course.asks_ready.then(|| self.downtime(&down.within(&window)));
+            self.case.windows().map(|(_, window)| of(window)).collect()
+        };
+
+        let mut downtimes = self.downtimes();
+        downtimes.retain(Gap::is_too_long);
+        let of_all = downtimes.iter().map(|gap| self.not_ready(None, gap));
+        let is_own =
+            |gap: &Gap| downtimes.iter().all(|all| !all.time.contains(&(gap.time.end - 1)));
+        let absences =
+            self.absences().into_iter().filter(|(_, gap)| gap.is_too_long() && is_own(gap));
+        judgement
+            .findings
+            .extend(of_all.chain(absences.map(|(id, gap)| self.not_ready(Some(id), &gap))));
+        let silent = self.silent_starts().into_iter().filter(|(_, gap)| gap.is_too_long());
+        judgement.findings.extend(silent.map(|(id, gap)| never_connected(id, &gap)));
+        let lost =
+            record.numbered().filter_map(|(id, instance)| lost_container(record, id, instance));
+        judgement.findings.extend(lost);
+        if record.course.asks_ready
+            && self.conducts.len() > 1
+            && !are_standbys_ready(record, &self.conducts)
+        {
+            let note = "Not tested: each instance's own readiness, because the instances were \
+                 never all ready at once.";
+            judgement.notes.push(note.to_owned());
+        }
+    }
+
+    pub fn downtime(&self, down: &Times) -> Downtime {
+        let own = down.and(&self.service).length();
+        Downtime { own, with_cluster: down.length() - own }
+    }
+
+    /// The times since the first fault in which no instance was ready.
+    fn down(&self) -> Times {
+        let record = self.case.record;
+        let asked =
+            if record.course.asks_ready { self.case.first_fault()..record.end } else { 0..0 };
+        Times::from(asked)
+            .without(&Times::union(self.conducts.iter().map(|conduct| &conduct.ready)))
+    }
+
+    /// How long `--ready` may fail during `time`, besides the probe's usual duration. That is the
+    /// whole allowance if the application may have waited for a leader, or had lost all members.
+    /// Otherwise it is the recovery timeout.
+    fn allowed_downtime(&self, time: &Range<Ms>) -> Ms {
+        let record = self.case.record;
+        let takes_lock = self.leased_keys.all.iter().any(|key| key.is_queued || key.is_guarded);
+        let lacks_leader = (record.course.asks_leads || takes_lock)
+            && Times::from(time.clone()).without(&self.led).length() > 0;
+        let has_lost_members = record.faults.iter().any(|fault| {
+            let is_total = fault.kind.is_outage()
+                || fault.kind.has_goal()
+                || fault.kind == Kind::WithholdKeepAlives;
+            is_total && fault.from < time.end && time.start <= fault.to + BLIP
+        });
+        let usual = record.instances.iter().filter_map(|instance| instance.ready.usual_time).max();
+        let limit = if lacks_leader || has_lost_members { self.allowance } else { self.case.limit };
+        limit + usual.unwrap_or_default()
+    }
+
+    pub fn downtimes(&self) -> Vec<Gap> {
+        let gap = |time: Range<Ms>| {
+            let allowed = self.allowed_downtime(&time);
+            Gap::new(time, &self.chances, allowed)
+        };
+        self.down().spans().map(gap).collect()
+    }
+
+    /// The times between faults in which the instance could have recovered.
+    fn calm(&self, conduct: &Conduct) -> Times {
+        self.service.and(&conduct.able).without(&self.case.fault_times(|_| true))
+    }
+
+    /// The periods in which an individual instance was running but not ready. They are collected
+    /// only if there are several instances, and standby instances normally report ready too.
+    pub fn absences(&self) -> Vec<(InstanceId, Gap)> {
+        let (record, mut all) = (self.case.record, Vec::new());
+        if self.conducts.len() < 2 || !are_standbys_ready(record, &self.conducts) {
+            return all;
+        }
+        for (index, conduct) in self.conducts.iter().enumerate() {
+            let down = conduct
+                .running
+                .within(&(self.case.first_fault()..record.end))
+                .without(&conduct.ready);
+            let (calm, allowed) = (self.calm(conduct), self.allowance.max(REJOIN_MAX));
+            let gaps = down.spans().map(|time| Gap::new(time, &calm, allowed));
+            all.extend(gaps.map(|gap| (InstanceId::from_index(index), gap)));
+        }
+        all
+    }
+
+    /// Builds a `not-ready` finding. Without `instance`, it means that no instance was ready within
+    /// the allowed time, although the cluster was available. With `instance`, it means that
+    /// this instance stayed unready for a minute between the faults.
+    fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
+        let (record, last) = (self.case.record, gap.time.end - 1);
+        let able = self
+            .conducts
+            .iter()
+            .position(|conduct| conduct.able.contains(last))
+            .unwrap_or_default();
+        let probed = &record.instances[instance.map_or(able, InstanceId::index)];
+        let what = format!(
+            "For {} (of which {} count towards the timeout), the probe --ready {}.",
+            seconds(gap.time.end - gap.time.start),
+            seconds(gap.counted),
+            probed.ready.wording_at(last)
+        );
+        let client = instance.map_or("the application".to_owned(), |id| id.to_string());
+        Finding::without_call(Rule::NotReady, &client, gap.time.start, what)
+    }
+
+    /// The times from each restart of an instance to its first call that was served.
+    pub fn silent_starts(&self) -> Vec<(InstanceId, Gap)> {
+        let (record, mut all) = (self.case.record, Vec::new());
+        for (id, instance) in record.numbered().filter(|_| record.roster == Roster::Started) {
+            let calm = self.calm(&self.conducts[id.index()]);
+            for life in instance.lives.iter().skip(1) {
+                let end =
+                    record.joined(life).or(life.ended).map_or(record.end, |at| at.min(record.end));
+                all.push((id, Gap::new(life.began..end, &calm, self.allowance)));
+            }
+        }
+        all
+    }
+}
+
+/// `never-recovered`: a restarted instance makes no successful call.
+fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
+    let what = format!(
+        "The instance started again, but none of its calls succeeded, although the cluster was \
+         available for {}.",
+        seconds(gap.counted)
+    );
+    Finding::without_call(Rule::NeverRecovered, &id.to_string(), gap.time.start, what)
+}
+
+/// `not-ready`: a container keeps exiting, or has failed to restart.
+fn lost_container(record: &Record, id: InstanceId, instance: &Instance) -> Option<Finding> {
+    let looping = instance.crash_loop.map(|since| {
+        (since, format!("The container kept exiting for {}.", seconds(record.end - since)))
+    });
+    let (at, what) = looping.or_else(|| failed_restart(record, id, instance))?;
+    let label = format!("{id}: ");
+    let mut lines = record.output.iter().rev().filter_map(|(_, line)| line.strip_prefix(&label));
+    let last = lines.find(|line| !line.is_empty()).map(|line| format!(" Its last line is: {line}"));
+    Some(Finding::without_call(
+        Rule::NotReady,
+        &id.to_string(),
+        at,
+        what + &last.unwrap_or_default(),
+    ))
+}
+
+/// When and how a container that a fault had ended started again, and exited for good before the
+/// next fault. A run without a schedule has no such finding, because its user stops containers too.
+fn failed_restart(record: &Record, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
+    let (code, life) = (instance.final_exit?, instance.lives.last()?);
+    let fault = fault_at(record, life.ended?).filter(|_| record.course.planned > 0)?;
+    let is_restart = fault.hits(id) && fault.kind.keeps_instance_down() && life.began > fault.from;
+    let what = format!("The container started again, and exited with the code {code}.");
+    is_restart.then_some((life.began, what))
+}

@@ -1,0 +1,100 @@
+//! Decides whether the application has recovered from the latest fault. The lab delays the next
+//! fault until then, up to the recovery timeout. A fault injected too early could hide a failure,
+//! or have no effect on a client that is still disconnected.
+
+use super::Judgement;
+use super::finding::{Finding, Rule};
+use super::probes::Inquiry;
+use crate::lab::etcd::rules::clock::Clock;
+use crate::lab::etcd::rules::leased_keys::{LeasedKeys, NOTICED_WITHIN};
+use crate::lab::etcd::rules::{Case, backoff_end};
+use crate::lab::faults::Fault;
+use crate::lab::history::Record;
+use crate::lab::history::instance::Ms;
+use crate::lab::history::traffic::Change;
+
+/// The rules whose findings disappear if the client recovers in time.
+const ABSENCES: [Rule; 4] =
+    [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::KeepAliveStopped, Rule::RegistrationLost];
+/// A client that called within this time before an outage is expected to call again afterwards.
+const ACTIVE_WITHIN: Ms = 2000;
+/// The longest TTL for which the lab waits until an unrenewed lease expires.
+const TTL_MAX: Ms = 30_000;
+
+/// Whether waiting longer could change the verdict. `limit` is the recovery timeout.
+pub fn is_pending(record: &Record, limit: Ms) -> bool {
+    let Some(fault) = record.faults.last().filter(|_| record.blind_spot.is_none()) else {
+        return false;
+    };
+    let case = Case::new(record, limit);
+    let leased_keys = LeasedKeys::new(&case);
+    let has_time = |finding: &Finding| {
+        is_fresh(record, finding) && case.calm.during(finding.at..record.end) <= limit
+    };
+    case.backs_off(fault)
+        || Inquiry::new(&case, &leased_keys).is_pending()
+        || case.awaits_lease(&leased_keys)
+        || case.awaits_work(&leased_keys)
+        || absences(record, 0).iter().any(has_time)
+}
+
+/// The proved findings about clients that have not recovered from the latest fault (see
+/// `ABSENCES`).
+pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
+    absences(record, limit)
+        .into_iter()
+        .filter(|finding| is_fresh(record, finding) && finding.doubt.is_none())
+        .collect()
+}
+
+/// Whether the latest fault has caused `finding`.
+pub fn is_fresh(record: &Record, finding: &Finding) -> bool {
+    record.faults.last().is_some_and(|fault| finding.at >= fault.from)
+}
+
+/// The findings about clients that have not recovered within `limit` (see `ABSENCES`). A `limit` of
+/// 0 yields every client that has not recovered yet.
+pub fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
+    if record.blind_spot.is_some() {
+        return Vec::new();
+    }
+    let mut case = Case::new(record, limit);
+    if limit == 0 {
+        case.fair = Clock::new(record, []);
+    }
+    let mut judgement = Judgement::default();
+    case.judge_calls(&mut judgement);
+    case.judge_watches(&mut judgement);
+    case.judge_leases(&LeasedKeys::new(&case), &mut judgement);
+    judgement.findings.retain(|finding| ABSENCES.contains(&finding.rule));
+    judgement.findings
+}
+
+impl Case<'_> {
+    /// Whether a client that was active before an outage may still be waiting in its retry backoff.
+    fn backs_off(&self, fault: &Fault) -> bool {
+        backoff_end(fault).is_some_and(|end| self.record.end < end)
+            && self.calls.iter().any(|(client, calls)| {
+                let last = calls.iter().map(|call| call.ended).max().unwrap_or_default();
+                let is_hit =
+                    fault.kind.is_outage() || self.record.instance_of(client) == fault.instance;
+                is_hit
+                    && last + ACTIVE_WITHIN >= fault.from
+                    && last < fault.to
+                    && !self.has_exited(client)
+            })
+    }
+
+    /// Whether a key is about to be deleted because its lease's next keep-alive is overdue. A key
+    /// that has just gone counts too, because the lab learns only later that its lease has expired.
+    fn awaits_lease(&self, leased_keys: &LeasedKeys) -> bool {
+        let is_recent = |end: &Change| self.record.end < end.at + 2 * NOTICED_WITHIN;
+        let open = leased_keys.all.iter().filter(|leased_key| leased_key.end.is_none_or(is_recent));
+        open.filter_map(|leased_key| leased_keys.leases.get(&leased_key.put.lease)).any(|lease| {
+            let due = lease.renewed.ended + lease.ttl().min(TTL_MAX) / 2;
+            // Wait for up to twice the longest TTL, because a leader election extends all leases.
+            let is_lasting = self.calm.during(due..self.record.end) > 2 * TTL_MAX;
+            lease.is_kept() && lease.ttl() <= TTL_MAX && due < self.record.end && !is_lasting
+        })
+    }
+}

@@ -1,0 +1,340 @@
+//! Tests when a failover counts as tested, the user's limits, and the warnings about handovers.
+
+use super::Level::{Clean, Warns};
+use super::durability::{acknowledge, audit, orders};
+use super::probes::{END, LIMIT, failover, hit, leads, life, ready};
+use super::{call, change, check, process};
+use crate::lab::check::finding::Rule;
+use crate::lab::check::judge;
+use crate::lab::check::probes::{Lack, Takeover};
+use crate::lab::check::standard::Standard;
+use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
+use crate::lab::check::verdict::decide;
+use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::Record;
+use crate::lab::history::instance::Answer::{No, Silence, Yes};
+use crate::lab::history::instance::{InstanceId, Ms};
+use crate::lab::history::traffic::{Call, Ending, Method};
+
+fn second() -> InstanceId {
+    InstanceId::from_index(1)
+}
+
+fn silence(record: &mut Record) {
+    leads(record, 0, &[(0, Yes), (11, Silence), (23, No)]);
+}
+
+/// A label, an edit, and the lack of each fault of the leader.
+type Row = (&'static str, fn(&mut Record), &'static [Option<Lack>]);
+
+fn check_lacks(base: impl Fn() -> Record, rows: &[Row]) {
+    for (name, edit, expected) in rows {
+        let mut record = base();
+        edit(&mut record);
+        let failovers = judge(&record, LIMIT).failovers;
+        let lacks: Vec<_> = failovers.iter().map(|failover| failover.lack).collect();
+        assert_eq!(lacks, *expected, "{name}");
+        let outcome = decide(&record, &Standard::default()).outcome;
+        assert!(lacks == [None] || outcome != Passed, "{name}");
+    }
+}
+
+const TESTED: &[Option<Lack>] = &[None];
+
+#[test]
+fn failover_is_tested_only_if_the_old_leader_is_known_to_have_stopped() {
+    const UNKNOWN: &[Option<Lack>] = &[Some(Lack::Abdication)];
+    let rows: &[Row] = &[
+        ("the old leader says no", |_| {}, TESTED),
+        ("it is silent", silence, UNKNOWN),
+        (
+            "it is silent only briefly",
+            |r| leads(r, 0, &[(0, Yes), (11, Silence), (17, No)]),
+            TESTED,
+        ),
+        (
+            "it says no, and then nothing",
+            |r| leads(r, 0, &[(0, Yes), (15, No), (16, Silence)]),
+            TESTED,
+        ),
+        ("its no arrives late", |r| r.instances[0].leads.periods[1].first.end = 23_000, UNKNOWN),
+        (
+            "it is dead",
+            |r| {
+                silence(r);
+                hit(r, Kind::KillInstance);
+            },
+            TESTED,
+        ),
+        (
+            "it is wholly frozen",
+            |r| {
+                silence(r);
+                hit(r, Kind::FreezeInstance);
+            },
+            TESTED,
+        ),
+        (
+            "its database is not frozen",
+            |r| {
+                silence(r);
+                hit(r, Kind::FreezeInstance);
+                r.faults[0].has_survivors = true;
+            },
+            UNKNOWN,
+        ),
+        (
+            "an audit has checked its work",
+            |r| {
+                silence(r);
+                acknowledge(r, [0..10, 16..120]);
+                audit(r, END, |_| {});
+            },
+            TESTED,
+        ),
+    ];
+    check_lacks(|| failover(Kind::CutOff), rows);
+}
+
+#[test]
+fn failover_is_tested_only_with_a_fault_of_the_leader_a_ready_standby_and_a_successor() {
+    let rows: &[Row] = &[
+        (
+            "the old leader leads on alone",
+            |r| {
+                leads(r, 0, &[(0, Yes)]);
+                leads(r, 1, &[(0, No)]);
+            },
+            &[Some(Lack::Successor)],
+        ),
+        (
+            "the standby is rejoining",
+            |r| ready(r, [&[(0, Yes)], &[(0, Yes), (5, No), (14, Yes)]]),
+            &[Some(Lack::Standby)],
+        ),
+        (
+            "the standby is dead",
+            |r| r.instances[1].lives = vec![life(0, Some(5000)), life(12_000, None)],
+            &[Some(Lack::Standby)],
+        ),
+        (
+            "only a leader is ever ready",
+            |r| ready(r, [&[(0, Yes), (15, No)], &[(0, No), (16, Yes)]]),
+            TESTED,
+        ),
+        ("the fault hits the standby", |r| r.faults[0].instance = Some(second()), &[]),
+        ("the fault hits a member", |r| hit(r, Kind::Kill), &[]),
+    ];
+    check_lacks(|| failover(Kind::CutOff), rows);
+}
+
+#[test]
+fn probe_in_flight_at_a_fault_can_show_the_successor() {
+    let judged = |first_yes| {
+        let mut record = failover(Kind::StopInstance);
+        leads(&mut record, 1, &[(0, No), (10, Yes)]);
+        record.instances[1].leads.periods[1].first = first_yes;
+        let judgement = judge(&record, LIMIT);
+        (judgement.failovers[0].lack, judgement.takeovers[0])
+    };
+    assert_eq!(judged(9900..10_100), (None, Some(Takeover::By(second(), 0))));
+    assert_eq!(judged(9900..9999), (Some(Lack::Successor), None), "it led before the fault");
+}
+
+#[test]
+fn acknowledgements_alone_can_prove_a_failover() {
+    fn share(record: &mut Record) {
+        acknowledge(record, [0..10, 0..120]);
+    }
+    fn cut_off(record: &mut Record) {
+        record.instances[0].lives = vec![life(0, None)];
+        hit(record, Kind::CutOff);
+    }
+    let rows: &[Row] = &[
+        ("the old leader is dead", |_| {}, &[None]),
+        ("it is cut off", cut_off, &[Some(Lack::Abdication)]),
+        (
+            "it is cut off and audited",
+            |r| {
+                cut_off(r);
+                audit(r, END, |_| {});
+            },
+            &[None],
+        ),
+        ("nobody takes over", |r| acknowledge(r, [0..10, 0..0]), &[Some(Lack::Successor)]),
+        ("both take writes", share, &[None]),
+        (
+            "both take writes, and one is cut off",
+            |r| {
+                share(r);
+                cut_off(r);
+            },
+            &[Some(Lack::Leader)],
+        ),
+        (
+            "both take writes, and the other holds the lock",
+            |r| {
+                share(r);
+                lock(r, 1);
+            },
+            &[],
+        ),
+        (
+            "both take writes, and the lock stays vacant",
+            |r| {
+                share(r);
+                lock(r, 0);
+            },
+            &[Some(Lack::Successor)],
+        ),
+        (
+            "both take writes, and the lock moves at a cut-off",
+            |r| {
+                share(r);
+                cut_off(r);
+                lock(r, 0);
+                inherit(r, "lock/6");
+                audit(r, END, |_| {});
+            },
+            TESTED,
+        ),
+    ];
+    check_lacks(|| orders(Kind::KillInstance), rows);
+    let takeovers = judge(&orders(Kind::KillInstance), LIMIT).takeovers;
+    assert_eq!(takeovers, [Some(Takeover::By(second(), 6000))]);
+}
+
+/// Makes the lease of `failover` that of a lock, which the instance with this `index` holds.
+fn lock(record: &mut Record, index: usize) {
+    record.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+    record.queues.insert(b"lock/".to_vec());
+    record.lease_ends.insert(5, 15_100);
+    process(record, "", "app", 0..END);
+    record.processes[0].instance = Some(InstanceId::from_index(index));
+}
+
+/// Lets the second instance put `key` with a lease, just after the lease of `lock` has expired.
+fn inherit(record: &mut Record, key: &str) {
+    record.changes.push(change(key, 6, 15_900));
+    let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
+    record.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
+    process(record, "other", "app", 0..END);
+    record.processes[1].instance = Some(second());
+}
+
+#[test]
+fn one_tested_failover_earns_a_pass_but_a_strict_run_needs_each() {
+    let verdicts = |is_silent| {
+        let mut record = failover(Kind::CutOff);
+        let later = Fault::sample(Kind::CutOff, None, 50_000, 63_000);
+        record.faults.push(Fault { id: 1, instance: Some(second()), ..later });
+        leads(&mut record, 0, &[(0, Yes), (15, No), (58, Yes)]);
+        let answer = if is_silent { Silence } else { No };
+        leads(&mut record, 1, &[(0, No), (16, Yes), (55, answer), (63, No)]);
+        acknowledge(&mut record, [0..10, 16..120]);
+        [false, true].map(|is_strict| {
+            let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
+            (verdict.outcome, verdict.summary.unwrap())
+        })
+    };
+    let both = "2 failovers, the longest 8.0 s; 1,140 acknowledged writes, not checked";
+    assert_eq!(verdicts(false), [(Passed, both.to_owned()), (Passed, both.to_owned())]);
+    let one = "1 failover, in 6.0 s; 1,140 acknowledged writes, not checked";
+    assert_eq!(verdicts(true), [(Passed, one.to_owned()), (Inconclusive, one.to_owned())]);
+}
+
+#[test]
+fn single_instance_passes_without_a_failover() {
+    let mut record = failover(Kind::Kill);
+    leads(&mut record, 0, &[(0, Yes)]);
+    leads(&mut record, 1, &[(0, No)]);
+    let verdict = decide(&record, &Standard::default());
+    assert!(verdict.reason.is_some_and(|why| why.contains("no fault deposed the leader")));
+    record.instances.pop();
+    assert_eq!(decide(&record, &Standard::default()).outcome, Passed);
+}
+
+#[test]
+fn takeover_or_downtime_beyond_the_users_limit_fails_the_run() {
+    let verdict = |takeover_max, downtime_max, stall: Ms| {
+        let mut record = orders(Kind::KillInstance);
+        record.serving = vec![0..11_000, 11_000 + stall..END];
+        let standard = Standard { takeover_max, downtime_max, ..Standard::default() };
+        let verdict = decide(&record, &standard);
+        (verdict.outcome, verdict.charges.first().map(|charge| charge.finding.rule))
+    };
+    assert_eq!(verdict(Some(6000), Some(6100), 0), (Passed, None));
+    assert_eq!(verdict(Some(5999), None, 0), (Failed, Some(Rule::SlowTakeover)));
+    assert_eq!(verdict(None, Some(6099), 0), (Failed, Some(Rule::LongDowntime)));
+    assert_eq!(verdict(Some(5000), None, 2000), (Inconclusive, None));
+    assert_eq!(verdict(None, Some(5000), 2000), (Inconclusive, None));
+    assert_eq!(verdict(Some(6000), Some(6100), 2000), (Passed, None));
+}
+
+#[test]
+fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
+    let mistake = || {
+        let mut record = failover(Kind::StopInstance);
+        lock(&mut record, 0);
+        record
+    };
+    check(
+        mistake,
+        Rule::LeaseNotReleased,
+        Warns,
+        &[
+            (Clean, "it was killed", |r| hit(r, Kind::KillInstance)),
+            (Clean, "it deleted its key, and the standby polls", |r| {
+                r.changes[1] = change("lock/5", 0, 10_100);
+            }),
+            (Warns, "its standby forwards writes, and there is no --leads", |r| {
+                r.course.asks_leads = false;
+                acknowledge(r, [0..10, 0..120]);
+                inherit(r, "lock/6");
+            }),
+            (Clean, "the key is a registration", |r| r.queues.clear()),
+            (Warns, "the successor puts the same key", |r| {
+                r.queues.clear();
+                inherit(r, "lock/5");
+            }),
+        ],
+    );
+}
+
+#[test]
+fn leader_that_gives_up_a_valid_lease_at_a_fault_of_one_member_gets_a_warning() {
+    let mistake = || {
+        let mut record = failover(Kind::Kill);
+        lock(&mut record, 0);
+        leads(&mut record, 0, &[(0, Yes), (11, No)]);
+        record
+    };
+    check(
+        mistake,
+        Rule::NeedlessFailover,
+        Warns,
+        &[
+            (Clean, "it tries for two thirds of the lease", |r| leads(r, 0, &[(0, Yes), (13, No)])),
+            (Clean, "it says no for a moment, and keeps its key", |r| {
+                leads(r, 0, &[(0, Yes), (11, No), (12, Yes)]);
+                leads(r, 1, &[(0, No)]);
+                r.changes.pop();
+            }),
+            (Warns, "it abandons its key, and wins again", |r| {
+                leads(r, 0, &[(0, Yes), (11, No), (16, Yes)]);
+                leads(r, 1, &[(0, No)]);
+            }),
+            (Clean, "all members are down", |r| hit(r, Kind::Outage)),
+            (Clean, "the fault did not touch it", |r| hit(r, Kind::Partition)),
+            (Clean, "the lock moves all the time", |r| {
+                leads(r, 0, &[(0, No), (5, Yes), (11, No)]);
+                leads(r, 1, &[(0, Yes), (5, No), (16, Yes)]);
+            }),
+            (Warns, "only its writes show that it led, and it deletes its key", |r| {
+                *r = orders(Kind::Kill);
+                lock(r, 0);
+                r.changes[1] = change("lock/5", 0, 11_000);
+            }),
+        ],
+    );
+}

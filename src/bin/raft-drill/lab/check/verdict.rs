@@ -1,0 +1,502 @@
+//! The verdict of a run, as a pure function of its record.
+
+use super::charges::Charge;
+use super::finding::Rule;
+use super::probes::{Downtime, Failover, Takeover, Writes};
+use super::standard::Standard;
+use super::tally::Tally;
+use super::wording::quoted;
+use super::{Judgement, charges, judge, proof};
+use crate::lab::etcd::rules::{Recovery, fault_at, is_login, is_starved};
+use crate::lab::history::Record;
+use crate::lab::history::instance::Ms;
+use crate::lab::history::traffic::Call;
+use clap::ValueEnum as _;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
+                              endpoints in ETCD_ENDPOINTS";
+const SILENT_CONTAINERS: &str = "the containers sent no request to the lab's cluster: name their \
+     etcd with --etcd-service, or give --leads or --write for a service that needs no etcd";
+const CLOSED_COPY: &str = "; the copy's networks are closed, so if a service downloads something \
+     at its start, give --allow-network, which also opens the way to your real systems";
+const STANDS_ALONE: &str = "The application never called the cluster, so only its probes judge \
+     it, and only its instances had faults.";
+const STARVED: &str =
+    "the cluster was available for less than half of the time: is this host too busy?";
+const HELD: &str =
+    "the lab was slow to accept the application's connections: is this host too busy?";
+const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the cluster stalled \
+                       meanwhile: is this host too busy?";
+const NO_LIMIT: &str = "no limit was given";
+const IDLE: &str =
+    "the application was idle during the faults: keep it busy, or try --change-watched";
+const UNRECOVERED: &str = "the application's calls still failed, but the run ended too soon to \
+     judge whether it recovers";
+const NO_FAULT: &str = "no fault was played";
+const OWN_FAULT: &str =
+    "; a failover that you cause counts only with --instances, and --leads or --write";
+const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
+const CRASH_LOOP: &str = "the command kept crashing again and again after the faults had ended";
+/// This many crashes within one recovery timeout before the end of a run count as a crash loop.
+const CRASHES_MAX: usize = 3;
+const IDLE_AFTER: Ms = 2000;
+
+/// Whether the application passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Passed,
+    Failed,
+    /// The run proves nothing.
+    Inconclusive,
+}
+
+pub struct Verdict {
+    pub outcome: Outcome,
+    /// Why the run is inconclusive, or how the user's commands have failed.
+    pub reason: Option<String>,
+    /// What the run has proved about failovers and writes.
+    pub summary: Option<String>,
+    /// The grouped findings, with failures before warnings.
+    pub charges: Vec<Charge>,
+    pub tally: Tally,
+    /// The rules that this run did not exercise, each with the reason.
+    pub untested: BTreeMap<Rule, &'static str>,
+    /// For each fault, the client that took longest to recover.
+    pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
+    pub downtimes: Vec<Option<Downtime>>,
+    pub takeovers: Vec<Option<Takeover>>,
+    pub failovers: Vec<Failover>,
+    pub writes: Writes,
+    /// Notes for the report on anything else that remained untested or unknown.
+    pub notes: Vec<String>,
+}
+
+impl Verdict {
+    /// The clients and instances whose findings fail the run.
+    pub fn culprits(&self) -> BTreeSet<&str> {
+        self.charges
+            .iter()
+            .filter(|charge| charge.fails)
+            .map(|charge| &*charge.finding.client)
+            .collect()
+    }
+}
+
+pub fn decide(record: &Record, standard: &Standard) -> Verdict {
+    let mut judgement = judge(record, standard.limit);
+    let excesses = standard.excesses(record, &judgement);
+    let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
+    let charges = charges::of(record, findings, standard);
+    let (outcome, reason) = weigh(record, standard, &judgement, &charges);
+    let reason = reason.map(|why| why + remedy_of_start(record));
+    let Judgement { tally, slowest, downtimes, takeovers, failovers, writes, mut notes, .. } =
+        judgement;
+    let is_silent = |rule: &&Rule| {
+        charges.iter().flat_map(Charge::with_evidence).all(|charge| charge.finding.rule != **rule)
+    };
+    let silent = Rule::value_variants().iter().filter(is_silent);
+    let lack = |rule: Rule| match rule {
+        Rule::SlowTakeover if standard.takeover_max.is_none() => Some(NO_LIMIT),
+        Rule::LongDowntime if standard.downtime_max.is_none() => Some(NO_LIMIT),
+        _ => tally.lack(rule, record),
+    };
+    let untested = silent.filter_map(|rule| Some((*rule, lack(*rule)?))).collect();
+    let lacks = failovers.iter().filter_map(|failover| proof::lack(record, failover));
+    notes.splice(..0, lacks.map(|why| format!("Not tested: a failover: {why}.")));
+    notes.extend(record.stands_alone().then(|| STANDS_ALONE.to_owned()));
+    notes.extend(
+        record.final_exit().filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")),
+    );
+    Verdict {
+        outcome,
+        reason,
+        summary: proof::summary(record, &failovers, writes),
+        charges,
+        tally,
+        untested,
+        slowest,
+        downtimes,
+        takeovers,
+        failovers,
+        writes,
+        notes,
+    }
+}
+
+/// The outcome and its reason. The lab's own trouble comes first, then what fails the application,
+/// and last what a pass still lacks.
+fn weigh(
+    record: &Record,
+    standard: &Standard,
+    judgement: &Judgement,
+    charges: &[Charge],
+) -> (Outcome, Option<String>) {
+    let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
+    let course = &record.course;
+    let is_late = |at: &&Ms| **at + standard.limit > record.end;
+    let inconclusive = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
+    if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
+        inconclusive(why)
+    } else if let Some(why) = harm_by_counter(record, charges) {
+        inconclusive(&why)
+    } else if is_harmed_by_hold(record, standard.limit) {
+        inconclusive(HELD)
+    } else if let Some(why) = &course.failure {
+        (Outcome::Failed, Some(why.clone()))
+    } else if record.calls.is_empty() && !record.stands_alone() {
+        let why = if course.has_containers { SILENT_CONTAINERS } else { SILENT_COMMAND };
+        (Outcome::Failed, Some(why.to_owned()))
+    } else if let Some(why) = record.final_exit().filter(|_| is_deserted(record)) {
+        (Outcome::Failed, Some(format!("no instance is left: {why}")))
+    } else if course.needs_login && !record.calls.iter().any(is_login) {
+        inconclusive(NO_LOGIN)
+    } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
+        (Outcome::Failed, Some(CRASH_LOOP.to_owned()))
+    } else if charges.iter().any(is_proved) {
+        (Outcome::Failed, None)
+    } else if is_starved(record) {
+        inconclusive(STARVED)
+    } else if charges.iter().any(|charge| charge.fails) {
+        (Outcome::Failed, None)
+    } else if let Some(why) = shortfall(record) {
+        inconclusive(&why)
+    } else if let Some(why) = judgement.unsettled {
+        inconclusive(why)
+    } else if let Some(why) = proof::unproved_writes(record, judgement.writes) {
+        inconclusive(&why)
+    } else if let Some(why) =
+        proof::unproved_failover(record, &judgement.failovers, standard.is_strict)
+    {
+        inconclusive(&why)
+    } else if standard.is_blurred(record, judgement) {
+        inconclusive(BLURRED)
+    } else if !record.stands_alone() && is_idle(record) {
+        let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
+        inconclusive(if is_trying { UNRECOVERED } else { IDLE })
+    } else {
+        (Outcome::Passed, None)
+    }
+}
+
+/// The end of the reason, if the closed networks may have kept the containers from starting.
+fn remedy_of_start(record: &Record) -> &'static str {
+    let course = &record.course;
+    let never_started = record.faults.is_empty() && !course.is_interrupted;
+    if course.runs_closed_copy && never_started { CLOSED_COPY } else { "" }
+}
+
+/// Returns a reason to call the run inconclusive if the lab itself may have broken the application.
+/// That is the case if the application crashed or became unready just when `--change-watched`
+/// created its counter key, which the application may be unable to decode. Returns `None` if
+/// another mistake is proved.
+fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
+    let key = quoted(record.course.invented_key.as_ref()?);
+    let is_early = |at: Ms| fault_at(record, at).is_some_and(|fault| fault.id == 0);
+    let all = || charges.iter().flat_map(Charge::with_evidence);
+    let failures = || all().filter(|charge| charge.fails).map(|charge| &charge.finding);
+    let has_crashed = record.course.crashes.first().is_some_and(|at| is_early(*at));
+    let is_suspect = has_crashed && record.course.failure.is_some()
+        || failures().any(|finding| finding.rule == Rule::NotReady && is_early(finding.at));
+    let is_only_evidence =
+        failures().all(|finding| finding.rule == Rule::NotReady || finding.doubt.is_some());
+    let why = format!(
+        "the application failed when --change-watched created {key}, which it may be unable to \
+        decode: create your own key there first, and the lab will rewrite that key unchanged"
+    );
+    (is_suspect && is_only_evidence).then_some(why)
+}
+
+/// Whether the application never got a call through, or crashed, when the proxy had just kept a
+/// connection waiting.
+fn is_harmed_by_hold(record: &Record, limit: Ms) -> bool {
+    let crash = record.course.crashes.last().filter(|_| record.course.failure.is_some());
+    record.holds.iter().any(|hold| {
+        record.calls.is_empty()
+            || crash.is_some_and(|at| (hold.start..hold.end + limit).contains(at))
+    })
+}
+
+/// Describes why the schedule was not completed, or returns `None` if it was.
+fn shortfall(record: &Record) -> Option<String> {
+    if let Some(fault) = record.faults.iter().find(|fault| fault.has_failed) {
+        return Some(format!("the fault {} {}", fault.title(), fault.note));
+    }
+    if record.faults.is_empty() {
+        let hint = if record.needs_failover() { "" } else { OWN_FAULT };
+        return Some(format!("{NO_FAULT}{hint}"));
+    }
+    if let Some((kind, why)) = record.course.skipped {
+        return Some(format!("the fault {} of --scenario was skipped: {why}", kind.name()));
+    }
+    let (played, planned) =
+        (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
+    let cause = record.final_exit().map_or_default(|why| format!(", because {why}"));
+    (played < planned).then(|| format!("only {played} of {planned} faults were played{cause}"))
+}
+
+/// Whether all containers have exited for good.
+fn is_deserted(record: &Record) -> bool {
+    record.instances.iter().all(|instance| instance.final_exit.is_some())
+}
+
+/// Whether the application was too idle to be judged. This holds in two cases:
+///
+/// - It received no response or event after the first fault began.
+/// - In the second half of the fault period, it received none and had no open watch. A response
+///   just before the end counts, because the exit of a short test may take half of that period.
+fn is_idle(record: &Record) -> bool {
+    let begin = record.faults.first().map_or(record.end, |fault| fault.from);
+    let middle = begin.midpoint(record.end);
+    let answers = record.calls.iter().filter(|call: &&Call| call.is_served() && !is_login(call));
+    let events = record.watches.iter().flat_map(|watch| &watch.delivered);
+    let times = answers.map(|call| call.ended).chain(events.map(|(_, at)| *at));
+    let latest = times.filter(|at| *at < record.end).max().unwrap_or_default();
+    let is_watching = record.watches.iter().any(|watch| watch.ended >= middle);
+    latest < begin || latest < middle && latest + IDLE_AFTER < record.end && !is_watching
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::{Failed, Inconclusive, Passed};
+    use super::*;
+    use crate::lab::check::standard::Standard;
+    use crate::lab::check::tests::{call, read, record, watch};
+    use crate::lab::faults::{Fault, Kind};
+    use crate::lab::history::traffic::{Ending, Method};
+
+    fn busy() -> Record {
+        let mut record = record(Kind::Reset);
+        record.course.planned = 1;
+        record.calls = (0..60).map(|s| read(s * 1000)).collect();
+        record
+    }
+
+    fn die(record: &mut Record) {
+        record.calls.truncate(10);
+        record.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
+    }
+
+    fn repeat_events(record: &mut Record) {
+        record.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
+        record.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
+    }
+
+    /// A label, an edit to a passing record, the expected outcomes without and with `--strict`,
+    /// and a part of the expected reason.
+    type Row = (&'static str, fn(&mut Record), [Outcome; 2], &'static str);
+
+    fn check_outcomes(rows: &[Row]) {
+        for &(name, change, outcomes, reason) in rows {
+            let mut record = busy();
+            change(&mut record);
+            for (is_strict, outcome) in [false, true].into_iter().zip(outcomes) {
+                let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
+                assert_eq!(verdict.outcome, outcome, "{name}, strict: {is_strict}");
+                assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
+                assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn run_passes_only_if_the_application_stays_active_and_recovers() {
+        check_outcomes(&[
+            ("a busy client", |_| {}, [Passed; 2], ""),
+            ("a restarted command", |r| r.course.restarts = vec![20_000], [Passed; 2], ""),
+            ("two late crashes", |r| r.course.crashes = vec![9, 57_000, 58_000], [Passed; 2], ""),
+            ("a crash loop", |r| r.course.crashes = vec![58_000; 3], [Failed; 2], "again"),
+            ("no login", |r| r.course.needs_login = true, [Inconclusive; 2], "never logged in"),
+            (
+                "a login",
+                |r| {
+                    r.course.needs_login = true;
+                    r.calls.push(call(Method::Authenticate, 0, 1, Ending::Answered));
+                },
+                [Passed; 2],
+                "",
+            ),
+            (
+                "an omitted fault of a group",
+                |r| r.course.omitted.push((Kind::CutOff, "no call")),
+                [Passed; 2],
+                "",
+            ),
+            (
+                "a named fault that was skipped",
+                |r| r.course.skipped = Some((Kind::CutOff, "no call")),
+                [Inconclusive; 2],
+                "cut-off of --scenario was skipped: no call",
+            ),
+            ("a dead client", die, [Failed; 2], ""),
+            ("a warning", repeat_events, [Passed, Failed], ""),
+            ("one call", |r| r.calls.truncate(1), [Inconclusive; 2], "idle"),
+            ("calls until the first fault", |r| r.calls.truncate(12), [Inconclusive; 2], "idle"),
+            (
+                "only a watch, with events",
+                |r| {
+                    r.calls.truncate(1);
+                    r.watches.push(watch(1, 59, 0, 60_000, Ending::Cancelled));
+                },
+                [Passed; 2],
+                "",
+            ),
+            (
+                "only a watch, without events",
+                |r| {
+                    r.calls.truncate(1);
+                    r.watches.push(watch(1, 0, 0, 60_000, Ending::Cancelled));
+                },
+                [Inconclusive; 2],
+                "idle",
+            ),
+            (
+                "a short test that is slow to exit",
+                |r| {
+                    r.calls.truncate(11);
+                    r.end = 11_500;
+                },
+                [Passed; 2],
+                "",
+            ),
+            ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
+        ]);
+    }
+
+    #[test]
+    fn closed_copy_that_does_not_start_names_the_option() {
+        let names_option = |change: fn(&mut Record)| {
+            let mut record = Record::default();
+            record.course.runs_closed_copy = true;
+            change(&mut record);
+            decide(&record, &Standard::default()).reason.unwrap().contains("--allow-network")
+        };
+        assert!(names_option(|_| {}), "the containers are silent");
+        assert!(names_option(|r| r.course.obstacle = Some("a container has exited".into())));
+        assert!(!names_option(|r| r.course.runs_closed_copy = false));
+        assert!(!names_option(|r| r.course.is_interrupted = true));
+        assert!(!names_option(|r| r.faults = busy().faults));
+    }
+
+    #[test]
+    fn lab_run_does_not_pass_when_it_is_incomplete_or_the_host_is_overloaded() {
+        check_outcomes(&[
+            ("a short schedule", |r| r.course.planned = 2, [Inconclusive; 2], "1 of 2 faults"),
+            (
+                "a failed fault",
+                |r| {
+                    r.faults[0].has_failed = true;
+                    r.faults[0].note = "failed: x".to_owned();
+                },
+                [Inconclusive; 2],
+                "failed: x",
+            ),
+            ("a failed command", |r| r.course.failure = Some("exit".into()), [Failed; 2], "exit"),
+            (
+                "an interruption",
+                |r| r.course.obstacle = Some("stop".into()),
+                [Inconclusive; 2],
+                "stop",
+            ),
+            (
+                "a command that fails for lack of TLS",
+                |r| {
+                    r.blind_spot = Some("TLS");
+                    r.course.failure = Some("exit".into());
+                },
+                [Inconclusive; 2],
+                "TLS",
+            ),
+            ("served half of the time", |r| r.serving[0].end = 36_000, [Passed; 2], ""),
+            ("served less than half", |r| r.serving[0].end = 34_000, [Inconclusive; 2], "too busy"),
+            (
+                "served less than half, with a planned outage",
+                |r| {
+                    r.serving[0].end = 34_000;
+                    r.faults[0].kind = Kind::Outage;
+                },
+                [Passed; 2],
+                "",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn application_is_not_failed_for_a_connection_that_the_proxy_held() {
+        fn crash_after_hold(record: &mut Record, at: Ms) {
+            record.add_hold(1000..3800);
+            record.course.crashes = vec![at];
+            record.course.failure = Some("exit".into());
+        }
+        check_outcomes(&[
+            ("a crash at once", |r| crash_after_hold(r, 3000), [Inconclusive; 2], "too busy"),
+            ("a much later crash", |r| crash_after_hold(r, 40_000), [Failed; 2], "exit"),
+            ("no harm", |r| r.add_hold(1000..3800), [Passed; 2], ""),
+            (
+                "no call",
+                |r| {
+                    r.add_hold(1000..3800);
+                    r.calls.clear();
+                },
+                [Inconclusive; 2],
+                "too busy",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn run_is_inconclusive_when_the_application_crashes_just_after_the_lab_creates_a_key() {
+        for (invented, crash, outcome) in
+            [(true, 10_500, Inconclusive), (true, 40_500, Failed), (false, 10_500, Failed)]
+        {
+            let mut record = busy();
+            record.faults.push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 40_000, 40_100) });
+            record.course.invented_key = invented.then(|| b"a/raft-drill-lab".to_vec());
+            record.course.crashes = vec![crash];
+            record.course.failure = Some("exit".into());
+            assert_eq!(decide(&record, &Standard::default()).outcome, outcome, "{crash}");
+        }
+    }
+
+    #[test]
+    fn verdict_says_that_the_run_was_too_short_when_a_client_had_no_time_to_recover() {
+        let mut record = Record { end: 14_000, ..busy() };
+        die(&mut record);
+        assert_eq!(decide(&record, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
+    }
+
+    #[test]
+    fn warning_fails_a_strict_lab_run_unless_its_rule_is_tolerated() {
+        let mut record = busy();
+        repeat_events(&mut record);
+        let outcome = |rule| {
+            decide(
+                &record,
+                &Standard { tolerated: vec![rule], is_strict: true, ..Standard::default() },
+            )
+            .outcome
+        };
+        assert_eq!([Rule::EventsRepeated, Rule::Stalled].map(outcome), [Passed, Failed]);
+    }
+
+    #[test]
+    fn verdict_lists_a_rule_as_untested_when_no_client_traffic_exercised_it() {
+        let tested = |record: &Record| {
+            let verdict = decide(record, &Standard::default());
+            let rules = Rule::value_variants().iter().copied();
+            rules.filter(|rule| !verdict.untested.contains_key(rule)).collect::<Vec<_>>()
+        };
+        let mut record = busy();
+        assert_eq!(tested(&record), [Rule::Stalled, Rule::NeverRecovered]);
+        repeat_events(&mut record);
+        let of_watches = [
+            Rule::WatchAbandoned,
+            Rule::EventsSkipped,
+            Rule::EventsRepeated,
+            Rule::RetryStorm,
+            Rule::WatchesPiledUp,
+        ];
+        assert_eq!(tested(&record)[2..], of_watches);
+    }
+}

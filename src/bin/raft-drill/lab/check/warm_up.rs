@@ -1,0 +1,175 @@
+//! Decides when the application is ready for the first fault. An earlier fault would affect no
+//! client, and so test nothing.
+
+use crate::lab::etcd::rules::key_pattern;
+use crate::lab::etcd::rules::work::BUSY_TIMES;
+use crate::lab::history::instance::{Answer, Answers, Instance, InstanceId, Ms, Roster};
+use crate::lab::history::times::Times;
+use crate::lab::history::{Process, Record};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The application's traffic counts as steady once no new watch or key pattern has appeared for
+/// this long.
+const QUIET: Ms = 3000;
+/// New watches and new key patterns postpone the first fault, but at most until this long after the
+/// client's start.
+const GROWTH_MAX: Ms = 10_000;
+/// The longest time that the lab waits for steady traffic before the first fault. The wait starts
+/// once every application instance has made a successful call. In a run without instances, it
+/// starts when the first client connects.
+const STEADY_WITHIN: Ms = 30_000;
+/// How long to wait for the other instances once the first is ready. In some applications, standbys
+/// never become ready.
+const ALL_READY_WITHIN: Ms = 60_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    Ready,
+    Request,
+    Instance(InstanceId),
+    Leader,
+    Acknowledgement,
+    Audit,
+    AllReady(InstanceId),
+    SteadyTraffic,
+    /// The application works without the cluster so far.
+    LateRequest,
+}
+
+impl Awaited {
+    /// The text that completes the message "The faults wait for ...".
+    pub fn describe(self, record: &Record) -> String {
+        let latest = |of: fn(&Instance) -> &Answers| {
+            let answer = |(id, instance)| {
+                format!(
+                    "for {}, the probe {}",
+                    record.name_of(id),
+                    of(instance).wording_at(Ms::MAX)
+                )
+            };
+            record.numbered().map(answer).collect::<Vec<_>>().join("; ")
+        };
+        match self {
+            Self::Ready => format!("--ready: {}", latest(|instance| &instance.ready)),
+            Self::Request => "a request to ETCD_ENDPOINTS".to_owned(),
+            Self::Instance(id) => {
+                let mut clients = record.clients.values().map(|at| &record.processes[*at]);
+                let unassigned =
+                    clients.find(|process| process.instance.is_none() && process.ended.is_none());
+                let hint = unassigned.map(|process| {
+                    format!(": the lab cannot tell which instance {} is", process.name)
+                });
+                format!("a request from {id}{}", hint.unwrap_or_default())
+            }
+            Self::Leader => {
+                format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
+            }
+            Self::Acknowledgement if record.ledger.refusals.is_empty() => {
+                "--write to answer".into()
+            }
+            Self::Acknowledgement => {
+                let refusals = record.ledger.refusals.iter();
+                let refusal =
+                    |(id, why): (&InstanceId, _)| format!("for {}, it {why}", record.name_of(*id));
+                format!(
+                    "--write to succeed: {}",
+                    refusals.map(refusal).collect::<Vec<_>>().join("; ")
+                )
+            }
+            Self::Audit => "--read to print the acknowledged numbers".to_owned(),
+            Self::AllReady(id) => format!("{id} to pass --ready, for at most a minute"),
+            Self::SteadyTraffic => "a long-running client that has opened its watches".to_owned(),
+            Self::LateRequest => "a request to the cluster, for at most 10 s".to_owned(),
+        }
+    }
+}
+
+/// The condition that the first fault still waits for. `None` once the application is up or a fault
+/// has begun.
+pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
+    let course = &record.course;
+    let first_ready =
+        record.instances.iter().filter_map(|instance| instance.ready.first_yes(0)).min();
+    let has_joined =
+        |instance: &Instance| instance.lives.iter().any(|life| record.joined(life).is_some());
+    let is_counted = matches!(record.roster, Roster::Started | Roster::Declared);
+    let absent = record.numbered().find(|(_, instance)| is_counted && !has_joined(instance));
+    let may_follow =
+        record.instances.len() > 1 && first_ready.is_some_and(|at| now < at + ALL_READY_WITHIN);
+    let late = record
+        .numbered()
+        .find(|(_, instance)| may_follow && instance.ready.latest() != Some(Answer::Yes));
+    if !record.faults.is_empty() {
+        None
+    } else if course.asks_ready && first_ready.is_none() {
+        Some(Awaited::Ready)
+    } else if !record.has_traffic() && !record.may_stand_alone() {
+        Some(Awaited::Request)
+    } else if let Some((id, _)) = absent {
+        Some(Awaited::Instance(id))
+    } else if course.asks_leads && !record.instances.iter().any(Instance::leads_now) {
+        Some(Awaited::Leader)
+    } else if course.asks_read
+        && record.ledger.audits.is_empty()
+        && record.ledger.has_served_since(0)
+    {
+        Some(Awaited::Audit)
+    } else if course.asks_write && record.ledger.acknowledgers(now).is_empty() {
+        Some(Awaited::Acknowledgement)
+    } else if let Some((id, _)) = late {
+        Some(Awaited::AllReady(id))
+    } else if !record.has_traffic() {
+        (now < up_since(record) + GROWTH_MAX).then_some(Awaited::LateRequest)
+    } else {
+        (!is_steady(record, now)).then_some(Awaited::SteadyTraffic)
+    }
+}
+
+/// When the application had started, and each of its probes had first succeeded.
+fn up_since(record: &Record) -> Ms {
+    let of_instances = record.instances.iter().flat_map(|instance| {
+        [instance.lives.first().map(|life| life.began), instance.ready.first_yes(0)]
+    });
+    let led = record.instances.iter().filter_map(|instance| instance.leads.first_yes(0)).min();
+    let acknowledged = record.ledger.acknowledgements(0).map(|(at, _)| at).min();
+    of_instances.chain([led, acknowledged]).flatten().max().unwrap_or_default()
+}
+
+fn is_steady(record: &Record, now: Ms) -> bool {
+    let clients: Vec<&Process> = record.clients.values().map(|at| &record.processes[*at]).collect();
+    let first = clients.iter().map(|process| process.began).min().unwrap_or_default();
+    let last_instance =
+        record.instances.iter().filter_map(|instance| instance.lives.first()?.served).max();
+    if now >= last_instance.unwrap_or(first) + STEADY_WITHIN {
+        return true;
+    }
+    let stays = |process: &&&Process| {
+        process.ended.is_none()
+            && (process.pid.is_some() || process.connections.iter().any(|n| *n > 0))
+    };
+    let oldest = clients.iter().filter(stays).map(|process| process.began).min();
+    // An application that runs short commands in a loop also counts as started. It has no
+    // long-running process, but keeps calling for longer than a setup script does.
+    let calls: Times = record.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
+    let looping = calls.spans().find(|span| span.contains(&now) && span.start + 2 * QUIET <= now);
+    let since = oldest.filter(|began| began + QUIET <= now).or(looping.map(|span| span.start));
+    let Some(since) = since.map(|since| since.max(last_instance.unwrap_or_default())) else {
+        return false;
+    };
+    now >= since + GROWTH_MAX || now >= since + QUIET && !is_growing(record, now)
+}
+
+/// Whether the application's traffic is still ramping up. Either a watch of new keys has just
+/// begun, or a recently written key pattern has too few writes yet to count as regular.
+fn is_growing(record: &Record, now: Ms) -> bool {
+    let watches = || record.watches.iter().chain(record.open_watches.values());
+    let old: BTreeSet<_> =
+        watches().filter(|watch| watch.requested + QUIET <= now).map(|watch| &watch.keys).collect();
+    let mut writes: BTreeMap<Vec<u8>, Vec<Ms>> = BTreeMap::new();
+    for call in record.calls.iter().filter(|call| call.applied_write().is_some()) {
+        writes.entry(key_pattern(&call.key)).or_default().push(call.ended);
+    }
+    let is_young =
+        |times: &Vec<Ms>| times.len() < BUSY_TIMES && times[times.len() - 1] + QUIET > now;
+    watches().any(|watch| !old.contains(&watch.keys)) || writes.values().any(is_young)
+}

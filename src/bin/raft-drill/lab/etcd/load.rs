@@ -1,0 +1,83 @@
+//! The background load shown on the lab's web page: one writer that retries failed puts at the next
+//! member.
+
+use super::login;
+use super::login::Passwords;
+use crate::lab::history::instance::Ms;
+use crate::lab::run::stage::Stage;
+use crate::shared::grpc::{self, Endpoint, Link};
+use raft_node::net::tls::Dialling;
+use raft_node::proto::etcdserverpb::{PutRequest, PutResponse};
+use serde::Serialize;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const KEY: &str = "raft-drill/load";
+const INTERVAL: Duration = Duration::from_millis(20);
+const DEADLINE: Duration = Duration::from_millis(500);
+/// The pause before a retry. It keeps refused connections from using a whole core, and adds little
+/// to the measured latency.
+const BACKOFF: Duration = Duration::from_millis(2);
+/// The page shows only the writes that take at least this long.
+const PAUSE_MIN: Ms = 25;
+const PAUSES_MAX: usize = 500;
+
+#[derive(Clone, Default, Serialize)]
+pub struct Figures {
+    pub running: bool,
+    writes: u64,
+    /// For each slow write: when it was first sent, and when it was acknowledged.
+    pauses_ms: VecDeque<(Ms, Ms)>,
+}
+
+#[derive(Clone, Default)]
+pub struct Load(Arc<Mutex<Figures>>);
+
+impl Load {
+    pub fn figures(&self) -> MutexGuard<'_, Figures> {
+        self.0.lock().expect("nothing panics with this lock")
+    }
+
+    /// Writes through the proxy whenever the load is turned on.
+    pub async fn run(
+        self,
+        stage: Arc<Stage>,
+        endpoints: Vec<Endpoint>,
+        tls: Option<Dialling>,
+        passwords: Option<Passwords>,
+    ) {
+        let (mut links, mut logins, mut member) = (Vec::new(), JoinSet::new(), 0);
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if !self.figures().running {
+                links.clear();
+                logins = JoinSet::new();
+                continue;
+            }
+            if links.is_empty() {
+                let open = |to: &Endpoint| Arc::new(Link::open_with(to.clone(), tls.clone()));
+                links.extend(endpoints.iter().map(open));
+                for (link, passwords) in links.iter().zip(passwords.iter().cycle()) {
+                    logins.spawn(login::stay_logged_in(link.clone(), passwords.root.clone()));
+                }
+            }
+            let value = self.figures().writes.to_string().into();
+            let put = PutRequest { key: KEY.into(), value, ..PutRequest::default() };
+            let sent = stage.now();
+            while links[member].unary::<PutResponse>(grpc::PUT, &put, DEADLINE).await.is_err() {
+                member = (member + 1) % links.len();
+                tokio::time::sleep(BACKOFF).await;
+            }
+            let (now, mut figures) = (stage.now(), self.figures());
+            figures.writes += 1;
+            if now - sent >= PAUSE_MIN {
+                figures.pauses_ms.push_back((sent, now));
+            }
+            if figures.pauses_ms.len() > PAUSES_MAX {
+                figures.pauses_ms.pop_front();
+            }
+        }
+    }
+}

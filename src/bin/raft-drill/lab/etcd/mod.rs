@@ -1,0 +1,11 @@
+//! The lab's cluster, for an application that uses etcd: the `members` behind a `proxy`, the `wire`
+//! that the proxy reads, and the `rules` on that traffic.
+
+pub mod changer;
+pub mod load;
+pub mod login;
+pub mod members;
+pub mod monitor;
+pub mod proxy;
+pub mod rules;
+pub mod wire;

@@ -1,0 +1,225 @@
+//! Records the cluster's actual state, over connections that bypass the proxy and its faults.
+
+use super::wire::LOGIN;
+use crate::lab::history::instance::{InstanceId, Ms, Roster};
+use crate::lab::history::traffic::Change;
+use crate::lab::history::{Election, Record, Role};
+use crate::lab::instances::procfs;
+use crate::lab::run::stage::Stage;
+use crate::shared::cluster::processes::member_name;
+use crate::shared::grpc::{self, CallError, Link};
+use prost::Message as _;
+use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
+use raft_node::proto::etcdserverpb::{
+    LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::sleep;
+
+// Members push neither their role nor the end of a lease, so the monitor polls.
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const LEASES_INTERVAL: Duration = Duration::from_millis(200);
+const DEADLINE: Duration = Duration::from_secs(1);
+/// A member on a busy CI runner may take this long to answer.
+pub const BUSY_DEADLINE: Duration = Duration::from_secs(5);
+/// The cluster counts as serving between two successful reads only if they are at most this far
+/// apart. This avoids blaming a client for a stall of the host.
+const PROBE_GAP_MAX: Ms = 600;
+
+/// The id of the leader and the term, as each member reports them.
+type Views = Arc<Mutex<Vec<Option<(u64, u64)>>>>;
+
+pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
+    let views: Views = Arc::new(Mutex::new(vec![None; links.len()]));
+    for (member, link) in links.iter().enumerate() {
+        tokio::spawn(follow_role(stage.clone(), link.clone(), member, views.clone()));
+    }
+    tokio::spawn(follow_leases(stage.clone(), links.to_vec()));
+    tokio::spawn(probe(stage.clone(), links.to_vec()));
+    tokio::spawn(follow_changes(stage.clone(), links.to_vec()));
+    tokio::spawn(follow_processes(stage.clone()));
+}
+
+async fn follow_processes(stage: Arc<Stage>) {
+    loop {
+        sleep(LEASES_INTERVAL).await;
+        let (now, record) = (stage.now(), &mut *stage.record());
+        let mut present = BTreeSet::new();
+        for process in record.processes.iter_mut().filter(|process| process.ended.is_none()) {
+            process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
+            present.extend(process.instance.filter(|_| process.ended.is_none()));
+        }
+        if matches!(record.roster, Roster::Declared | Roster::Discovered) {
+            for (index, instance) in record.instances.iter_mut().enumerate() {
+                if !present.contains(&InstanceId::from_index(index)) {
+                    instance.end_life(now);
+                }
+            }
+        }
+    }
+}
+
+async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: Views) {
+    loop {
+        let asked = stage.now();
+        let deadline = if stage.is_scheduled { BUSY_DEADLINE } else { DEADLINE / 2 };
+        let status = status(&link, deadline).await;
+        if let Some(head) = status.as_ref().and_then(|status| status.header) {
+            stage.record().ids[member] = head.member_id;
+        }
+        let view = status.map(|status| (status.leader, status.raft_term));
+        {
+            let mut views = views.lock().expect("nothing panics with this lock");
+            views[member] = view;
+            note_role(&mut stage.record(), &views, stage.voters, member, asked);
+        }
+        // Poll less often in `lab run`: only the interactive page shows elections in detail.
+        let interval = if stage.is_scheduled { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
+        sleep(interval).await;
+    }
+}
+
+fn note_role(
+    record: &mut Record,
+    views: &[Option<(u64, u64)>],
+    voters: usize,
+    member: usize,
+    at: Ms,
+) {
+    let ids = record.ids.clone();
+    let claims = |member: usize| views[member].filter(|(id, _)| *id == ids[member]);
+    let role = match views[member] {
+        None => Role::Unreachable,
+        Some((0, _)) => Role::Leaderless,
+        Some(_) if claims(member).is_some() => Role::Leader,
+        Some(_) => Role::Follower,
+    };
+    if record.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
+        record.lanes[member].push((at, role));
+    }
+    // A deposed leader may still claim the role, so a claim counts only with a quorum.
+    let has_quorum =
+        |claim| 2 * views[..voters].iter().filter(|view| **view == claim).count() > voters;
+    let leader =
+        (0..views.len()).find(|index| claims(*index).is_some() && has_quorum(claims(*index)));
+    record.leader = leader;
+    if let Some((leader, (_, term))) = leader.zip(leader.and_then(claims))
+        && record.elections.last().is_none_or(|last| last.term < term)
+    {
+        record.elections.push(Election { at_ms: at, leader: member_name(leader), term });
+    }
+}
+
+pub async fn status(link: &Link, deadline: Duration) -> Option<StatusResponse> {
+    link.unary(grpc::STATUS, &StatusRequest::default(), deadline).await.ok()
+}
+
+/// A linearizable read.
+pub async fn read(link: &Link, deadline: Duration) -> Result<RangeResponse, CallError> {
+    let read = RangeRequest { key: vec![0].into(), ..RangeRequest::default() };
+    link.unary(grpc::RANGE, &read, deadline).await
+}
+
+/// Records the periods in which the cluster is available. The time between two consecutive reads
+/// counts if both succeed in the same term.
+async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
+    let mut previous = None;
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let Some(leader) = stage.record().leader else { continue };
+        let term = read(&links[leader], DEADLINE)
+            .await
+            .ok()
+            .and_then(|answer| answer.header)
+            .map(|head| head.raft_term);
+        let is_same_term = std::mem::replace(&mut previous, term) == term;
+        let (now, mut record) = (stage.now(), stage.record());
+        match record.serving.last_mut() {
+            _ if term.is_none() => {}
+            Some(last) if is_same_term && now - last.end <= PROBE_GAP_MAX => last.end = now,
+            _ => record.serving.push(now..now),
+        }
+    }
+}
+
+async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
+    loop {
+        sleep(LEASES_INTERVAL).await;
+        let Some(leader) = stage.record().leader else { continue };
+        let list = links[leader].unary(grpc::LEASE_LEASES, &LeaseLeasesRequest {}, DEADLINE).await;
+        let Ok(LeaseLeasesResponse { leases, .. }) = list else { continue };
+        let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
+        let now = stage.now();
+        let record = &mut *stage.record();
+        let ended: Vec<i64> = record.leases.difference(&leases).copied().collect();
+        for id in ended {
+            record.ttls_s.remove(&id);
+            if record.admits(size_of::<(i64, Ms)>()) {
+                record.lease_ends.insert(id, now);
+            }
+        }
+        // If a lease reappears, forget that it had ended. It may have been missing only because a
+        // newly started leader had not applied the lease's grant yet.
+        for id in leases.difference(&record.leases) {
+            record.lease_ends.remove(id);
+        }
+        record.leases = leases;
+    }
+}
+
+/// Watches all keys at the leader.
+async fn follow_changes(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
+    let mut next = 1;
+    loop {
+        sleep(STATUS_INTERVAL).await;
+        let Some(leader) = stage.record().leader else { continue };
+        let deposed = async {
+            while stage.record().leader == Some(leader) {
+                sleep(STATUS_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = read_changes(&stage, &links[leader], &mut next) => {}
+            () = deposed => {}
+        }
+    }
+}
+
+async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> {
+    let create = WatchCreateRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        start_revision: *next,
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut stream = link.open_stream(grpc::WATCH, grpc::encode_frame(&request)).await.ok()?;
+    loop {
+        let response = WatchResponse::decode(stream.next().await.ok()??).ok()?;
+        if response.compact_revision != 0 {
+            // Skip the compacted changes. No client is blamed for missing an unrecorded change.
+            *next = response.compact_revision;
+            return None;
+        }
+        let mut record = stage.record();
+        if response.canceled {
+            if !record.course.needs_login {
+                record.go_blind(LOGIN);
+            }
+            return None;
+        }
+        for event in response.events {
+            let is_delete = event.r#type != 0;
+            let kv = event.kv?;
+            let (revision, key, lease) = (kv.mod_revision, kv.key.to_vec(), kv.lease);
+            if record.admits(size_of::<Change>() + key.len()) {
+                record.changes.push(Change { at: stage.now(), revision, key, is_delete, lease });
+            }
+            *next = revision + 1;
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Finds the application's mistakes, as a pure function of the record.
+//!
+//! The rules in `probes` rest on the application's own answers, and the others on its traffic. The
+//! comment of each rule's function names the finding, and states the rule.
+//!
+//! A correct client must never be blamed. So time counts only while the cluster served, a change is
+//! not missed if the client received it in any way, and an unproved suspicion is only a warning.
+
+mod calls;
+pub mod clock;
+mod contenders;
+mod knowledge;
+pub mod leased_keys;
+mod leases;
+pub mod locks;
+mod piles;
+pub mod processes;
+mod reads;
+mod refusals;
+mod storms;
+mod unheld_locks;
+mod watches;
+pub mod work;
+mod writes;
+
+use crate::lab::check::probes;
+use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::instance::{InstanceId, Ms, Roster};
+use crate::lab::history::times::Times;
+use crate::lab::history::traffic::{Call, Ending, Method, directory};
+use crate::lab::history::{Process, Record};
+use clock::Clock;
+use leased_keys::LeasedKeys;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub use calls::Recovery;
+
+/// The maximum delay with which the lab detects that a process has exited.
+const EXIT_NOTICED_WITHIN: Ms = 1000;
+
+/// The instances that hold or wait for a lock, as inferred from their traffic.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct LockQueue {
+    pub holder: Option<InstanceId>,
+    /// The waiting instances, in queue order.
+    pub waiters: Vec<InstanceId>,
+}
+
+pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
+    let case = Case::new(record, limit);
+    let contenders = case.present_contenders(&LeasedKeys::new(&case));
+    let (holders, waiters): (Vec<_>, Vec<_>) =
+        contenders.iter().partition(|contender| contender.holds);
+    LockQueue {
+        holder: holders.iter().find_map(|contender| record.instance_of(contender.client)),
+        waiters: waiters
+            .iter()
+            .filter_map(|contender| record.instance_of(contender.client))
+            .collect(),
+    }
+}
+
+/// The keys by which `instance` holds or awaits a lock. If no other client is known to contend for
+/// any, these are all leased keys that the instance has created under a comparison.
+pub fn lock_keys(record: &Record, limit: Ms, instance: Option<InstanceId>) -> Vec<Vec<u8>> {
+    let case = Case::new(record, limit);
+    let leased_keys = LeasedKeys::new(&case);
+    let is_own = |client: &str| record.instance_of(client) == instance;
+    let mut contenders = case.present_contenders(&leased_keys);
+    contenders.retain(|contender| is_own(contender.client));
+    if !contenders.is_empty() {
+        return contenders.iter().map(|contender| contender.key.to_vec()).collect();
+    }
+    let guarded = leased_keys.all.iter().filter(|key| key.is_guarded && key.end.is_none());
+    let owned = guarded.filter(|key| leased_keys.owner(key).is_some_and(is_own));
+    owned.map(|key| key.put.key.clone()).collect()
+}
+
+/// Whether the cluster served for less than half of the fault period, not counting planned outages.
+/// Such a run cannot pass.
+pub fn is_starved(record: &Record) -> bool {
+    let time = record.faults.first().map_or(record.end, |first| first.from)..record.end;
+    let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
+    let planned: Ms = outages.map(|fault| fault.to - fault.from).sum();
+    let length = time.end.saturating_sub(time.start).saturating_sub(planned);
+    length > 10_000 && Clock::new(record, []).during(time) < length / 2
+}
+
+/// The latest time at which a correct client may still be in backoff after a fault that made all
+/// members unreachable. An exponential backoff can grow as long as the fault itself.
+pub fn backoff_end(fault: &Fault) -> Option<Ms> {
+    (fault.kind.is_outage() || fault.kind.cuts_off()).then(|| fault.to + (fault.to - fault.from))
+}
+
+/// The latest fault that began at or before `at`.
+pub fn fault_at(record: &Record, at: Ms) -> Option<&Fault> {
+    record.faults[..record.faults.partition_point(|fault| fault.from <= at)].last()
+}
+
+/// The input of the lab's rules: the recording of a run, with clocks and indexes derived from it.
+pub struct Case<'r> {
+    pub record: &'r Record,
+    /// The recovery timeout: how long a client may take to recover.
+    pub limit: Ms,
+    /// A clock that runs while the cluster is available for all requests of all application
+    /// instances.
+    pub served: Clock,
+    /// A clock that runs only while a client is expected to make calls. It is like the `served`
+    /// clock, but also pauses during client backoff and instance startup. It pauses during `silent`
+    /// and `freeze` faults too, because the proxy might not see a client's attempts then.
+    pub fair: Clock,
+    /// A clock that runs between faults while the cluster is available. It pauses during client
+    /// backoff and instance startup.
+    pub calm: Clock,
+    /// Each client's calls, ordered by send time. Successful logins are omitted, because they do
+    /// not show that the client works.
+    pub calls: BTreeMap<&'r str, Vec<&'r Call>>,
+    /// The exit time of each client whose process was replaced by a new process.
+    exits: BTreeMap<&'r str, Ms>,
+}
+
+impl<'r> Case<'r> {
+    pub fn new(record: &'r Record, limit: Ms) -> Self {
+        // The rules use binary search on these lists. If unsorted, they would silently blame the
+        // wrong client.
+        assert!(record.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
+        assert!(
+            record.changes.is_sorted_by_key(|change| change.revision),
+            "changes arrive in order"
+        );
+        assert!(record.course.restarts.is_sorted(), "restarts are in order");
+        let times = |kinds: [Kind; 2]| {
+            let faults = record.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
+            faults.map(|fault| fault.from..fault.to)
+        };
+        let of_instances = record.faults.iter().filter(|fault| fault.kind.has_goal());
+        let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
+        let withheld = withheld.chain(of_instances.map(|fault| fault.from..fault.to));
+        let backoffs =
+            record.faults.iter().filter_map(|fault| Some(fault.from..backoff_end(fault)?));
+        let starts = record.instances.iter().flat_map(|instance| probes::starts(record, instance));
+        let excused: Vec<_> = backoffs.chain(starts).collect();
+        let faults = record.faults.iter().map(|fault| fault.from..fault.to);
+        let calm = Clock::new(record, faults.chain(excused.clone()));
+        let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(excused);
+        let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
+        for call in record.calls.iter().filter(|call| call.sent < record.end && !is_login(call)) {
+            calls.entry(&call.client).or_default().push(call);
+        }
+        for client_calls in calls.values_mut() {
+            client_calls.sort_by_key(|call| call.sent);
+        }
+        let (served, fair) = (Clock::new(record, withheld), Clock::new(record, unfair));
+        Self { record, limit, served, fair, calm, calls, exits: exits(record) }
+    }
+
+    pub fn first_fault(&self) -> Ms {
+        self.record.faults.first().map_or(self.record.end, |fault| fault.from)
+    }
+
+    /// The times in which the leader answered the lab's own reads.
+    pub fn serving(&self) -> Times {
+        self.record.serving.iter().cloned().collect()
+    }
+
+    pub fn fault_times(&self, is_wanted: impl Fn(Kind) -> bool) -> Times {
+        let faults = self.record.faults.iter().filter(|fault| is_wanted(fault.kind));
+        faults.map(|fault| fault.from..fault.to).collect()
+    }
+
+    /// Whether `key` is in a lock's queue: under a known queue prefix, or written conditionally and
+    /// named after its lease, as in etcd's lock recipe.
+    pub fn is_queued(&self, key: &[u8], lease: i64, is_guarded: bool) -> bool {
+        self.record.queues.contains(directory(key))
+            || is_guarded && key.ends_with(format!("/{lease:x}").as_bytes())
+    }
+
+    /// Each fault, with the span from its start to the start of the next fault or the end of the
+    /// run.
+    pub fn windows(&self) -> impl Iterator<Item = (&'r Fault, Range<Ms>)> {
+        let faults = &self.record.faults;
+        let ends = faults.iter().skip(1).map(|next| next.from).chain([self.record.end]);
+        faults.iter().zip(ends).map(|(fault, end)| (fault, fault.from..end))
+    }
+
+    pub fn calls_of(&self, client: &str) -> &[&'r Call] {
+        self.calls.get(client).map_or(&[], Vec::as_slice)
+    }
+
+    /// The first time from `at` on when the process of `client` was replaced, or else the end of
+    /// the run. Rules stop there, because the new process need not resume old watches or leases.
+    pub fn exit_after(&self, client: &str, at: Ms) -> Ms {
+        let restarts = self.restarts();
+        let next = restarts.get(restarts.partition_point(|exit| *exit < at));
+        next.into_iter().chain(self.exits.get(client)).copied().fold(self.record.end, Ms::min)
+    }
+
+    /// When the whole application was restarted. Empty if the lab starts the instances, because
+    /// they then restart individually.
+    pub fn restarts(&self) -> &[Ms] {
+        if self.record.roster == Roster::Started { &[] } else { &self.record.course.restarts }
+    }
+
+    pub fn has_exited(&self, client: &str) -> bool {
+        self.record.process_of(client).is_some_and(|process| self.has_ended(process))
+    }
+
+    pub fn has_ended(&self, process: &Process) -> bool {
+        process.ended.is_some_and(|at| at < self.record.end)
+    }
+
+    /// Whether the process of `client` and all other processes of the same program have exited.
+    pub fn may_be_done(&self, client: &str) -> bool {
+        self.record.process_of(client).is_some_and(|process| {
+            let mut twins =
+                self.record.processes.iter().filter(|other| other.program == process.program);
+            twins.all(|twin| self.has_ended(twin))
+        })
+    }
+
+    /// How much time `client` had to recover, from the time `from` until it exited. Only periods in
+    /// which the client was expected to make calls count.
+    pub fn chance_since(&self, client: &str, from: Ms) -> Ms {
+        self.fair.during(from..self.exit_after(client, from))
+    }
+
+    /// Whether a call or a watch of `client` failed during `time`.
+    pub fn has_failed(&self, client: &str, time: &Range<Ms>) -> bool {
+        let is_lapsed = |call: &Call| call.method == Method::KeepAlive && call.ttl_s <= 0;
+        let calls = self.calls_of(client).iter().take_while(|call| call.sent <= time.end);
+        let mut calls = calls.filter(|call| call.ended >= time.start);
+        calls.any(|call| !call.is_served() && !is_waiting(call, self.record) || is_lapsed(call))
+            || self.record.watches.iter().any(|watch| {
+                *watch.client == *client
+                    && watch.ending != Ending::Cancelled
+                    && (time.start..=time.end.min(self.record.end - 1)).contains(&watch.ended)
+            })
+    }
+
+    /// Whether a fault was active at `at`, or had ended at most a second earlier.
+    pub fn is_disturbed(&self, at: Ms) -> bool {
+        fault_at(self.record, at).is_some_and(|fault| at <= fault.to + 1000)
+    }
+
+    /// Whether `member` refused connections at some time between `from` and `to`. The proxy cannot
+    /// record calls that fail this way.
+    pub fn may_have_refused(&self, member: usize, from: Ms, to: Ms) -> bool {
+        self.record.faults.iter().any(|fault| {
+            fault.kind.refuses() && fault.concerns(member) && fault.from <= to && from <= fault.to
+        })
+    }
+
+    /// Whether all `calls` went to the same faulty member. Failures at other members too would
+    /// indicate a slow host, rather than a client that does not fail over.
+    pub fn clings(&self, calls: &[&Call]) -> bool {
+        let is_hit = |call: &&Call| {
+            self.record.faults.iter().any(|fault| {
+                fault.concerns(call.member) && fault.from <= call.ended && call.sent <= fault.to
+            })
+        };
+        calls.iter().all(|call| call.member == calls[0].member) && calls.iter().any(is_hit)
+    }
+}
+
+pub fn is_login(call: &Call) -> bool {
+    call.method == Method::Authenticate && call.ending == Ending::Answered
+}
+
+/// Whether `call` was still waiting for a lock at the end of the run.
+fn is_waiting(call: &Call, record: &Record) -> bool {
+    call.method.queues() && call.ended >= record.end
+}
+
+/// The exit time of each client whose process was replaced by a new process, or ended by the user.
+/// Any other process that exited is left out, so that the lab still expects it to recover. This
+/// keeps another healthy process of the same program from hiding the crash.
+fn exits(record: &Record) -> BTreeMap<&str, Ms> {
+    // Processes are ordered by start time, so the map keeps the newest of each program.
+    let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())
+        .map(|(at, process)| (process.program.as_str(), (at, process.began)))
+        .collect();
+    let exit = |at: usize| {
+        let process = &record.processes[at];
+        if let Some(id) = process.instance.filter(|_| record.roster == Roster::Started)
+            && let Some(end) = record.instances[id.index()].life_at(process.began)?.ended
+        {
+            return Some(end);
+        }
+        let has_ended = |fault: &&Fault| {
+            let id = process.instance.filter(|id| fault.kind == Kind::Outside && fault.hits(*id));
+            let life = id.and_then(|id| record.instances[id.index()].life_at(fault.from));
+            fault.from >= process.began && life.is_some_and(|life| life.ended.is_some())
+        };
+        if let Some(fault) = record.faults.iter().find(has_ended) {
+            return Some(fault.from);
+        }
+        let (latest, began) = youngest[process.program.as_str()];
+        process.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
+    };
+    record.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
+}
+
+/// The pattern that groups keys with the same purpose: the key's directory, or for a top-level key
+/// its name without the digits of a counter or id.
+pub fn key_pattern(key: &[u8]) -> Vec<u8> {
+    match directory(key) {
+        [] | [b'/'] if key.iter().any(u8::is_ascii_digit) => {
+            key.iter().copied().filter(|byte| !byte.is_ascii_hexdigit()).collect()
+        }
+        [] | [b'/'] => key.to_vec(),
+        directory => directory.to_vec(),
+    }
+}

@@ -1,0 +1,87 @@
+//! Sets of time spans, with union, intersection and difference.
+
+use super::instance::Ms;
+use std::ops::Range;
+
+/// Spans of time that are in order, not empty, and do not touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Times(Vec<Range<Ms>>);
+
+impl FromIterator<Range<Ms>> for Times {
+    fn from_iter<I: IntoIterator<Item = Range<Ms>>>(spans: I) -> Self {
+        let mut spans: Vec<_> = spans.into_iter().filter(|span| !span.is_empty()).collect();
+        spans.sort_by_key(|span| span.start);
+        spans.dedup_by(|later, kept| {
+            let touches = later.start <= kept.end;
+            if touches {
+                kept.end = kept.end.max(later.end);
+            }
+            touches
+        });
+        Self(spans)
+    }
+}
+
+impl From<Range<Ms>> for Times {
+    fn from(span: Range<Ms>) -> Self {
+        std::iter::once(span).collect()
+    }
+}
+
+impl Times {
+    pub fn union<'t>(all: impl IntoIterator<Item = &'t Self>) -> Self {
+        all.into_iter().flat_map(Self::spans).collect()
+    }
+
+    pub fn spans(&self) -> impl DoubleEndedIterator<Item = Range<Ms>> + use<'_> {
+        self.0.iter().cloned()
+    }
+
+    pub fn within(&self, time: &Range<Ms>) -> Self {
+        let later = &self.0[self.0.partition_point(|span| span.end <= time.start)..];
+        let overlapping = later.iter().take_while(|span| span.start < time.end);
+        overlapping.map(|span| span.start.max(time.start)..span.end.min(time.end)).collect()
+    }
+
+    pub fn and(&self, other: &Self) -> Self {
+        self.0.iter().flat_map(|span| other.within(span).0).collect()
+    }
+
+    pub fn without(&self, other: &Self) -> Self {
+        let starts = std::iter::once(0).chain(other.0.iter().map(|span| span.end));
+        let ends = other.0.iter().map(|span| span.start).chain([Ms::MAX]);
+        self.and(&starts.zip(ends).map(|(start, end)| start..end).collect())
+    }
+
+    pub fn length(&self) -> Ms {
+        self.0.iter().map(|span| span.end - span.start).sum()
+    }
+
+    pub fn contains(&self, at: Ms) -> bool {
+        self.within(&(at..at + 1)).length() > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn set_operations_on_time_spans_give_the_same_results_as_on_bitsets() {
+        let of_bits = |bits: u64| -> Times {
+            (0..6).rev().filter(|at| bits >> at & 1 == 1).map(|at| at..at + 1).collect()
+        };
+        for (left_bits, right_bits) in
+            (0..64).flat_map(|left_bits| (0..64).map(move |right_bits| (left_bits, right_bits)))
+        {
+            let (left, right) = (of_bits(left_bits), of_bits(right_bits));
+            assert_eq!(left.and(&right), of_bits(left_bits & right_bits));
+            assert_eq!(left.without(&right), of_bits(left_bits & !right_bits));
+            assert_eq!(Times::union([&left, &right]), of_bits(left_bits | right_bits));
+            assert_eq!(
+                (left.length(), left.contains(2)),
+                (left_bits.count_ones().into(), left_bits & 4 != 0)
+            );
+        }
+    }
+}

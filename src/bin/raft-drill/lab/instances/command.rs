@@ -1,0 +1,316 @@
+//! Runs the user's commands: the application, and the scripts of the probes and of `--verify`.
+
+use super::compose::exec::{Entrance, docker_error};
+use super::procfs;
+use super::procfs::TOKEN_VARIABLE;
+use crate::lab::history::instance::{InstanceId, Launch, NUMBER_VARIABLE};
+use crate::lab::history::ledger::{Number, WRITE_VARIABLE};
+use crate::lab::run::stage::{Stage, printable};
+use crate::shared::launch::Process;
+use futures_util::future::try_join;
+use rustix::process::{
+    Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
+};
+use std::ffi::OsStr;
+use std::io::{self, PipeReader};
+use std::os::unix::process::CommandExt as _;
+use std::pin::pin;
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::{sleep, timeout};
+
+const EXIT_WITHIN: Duration = Duration::from_secs(5);
+/// The timeout for draining a command's output. A process that has left the group may keep the pipe
+/// open for ever.
+const DRAIN_WITHIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CAPTURED_BYTES_MAX: u64 = 16 << 20;
+
+/// The variables that tell the application how to reach the lab.
+pub type Environment = Vec<(&'static str, String)>;
+
+/// The values of `LAB_INSTANCE` and `LAB_NUMBER` for a probe.
+pub fn variables(id: InstanceId, number: Option<Number>) -> Environment {
+    let written = number.map(|number| (WRITE_VARIABLE, number.to_string()));
+    written.into_iter().chain([(NUMBER_VARIABLE, id.number())]).collect()
+}
+
+/// Starts commands with the lab's variables.
+pub struct Launcher {
+    pub stage: Arc<Stage>,
+    pub environment: Environment,
+    /// If set, the instances are containers, and the probes run inside them.
+    pub entrance: Option<Arc<Entrance>>,
+    /// If set, a command's output is only recorded, and not echoed to the terminal.
+    pub is_quiet: bool,
+}
+
+impl Launcher {
+    /// Starts a command, and records its output. If `instance` is given, marks that instance as
+    /// running.
+    pub fn start(
+        &self,
+        words: &[impl AsRef<OsStr>],
+        instance: Option<InstanceId>,
+    ) -> Result<Application, String> {
+        let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
+        let ((output, to_output), (errors, to_errors)) = (pipe()?, pipe()?);
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).stdout(to_output).stderr(to_errors);
+        // Python buffers its output by default when it writes to a pipe.
+        command.env("PYTHONUNBUFFERED", "1");
+        let token = format!("{:032x}", rand::random::<u128>());
+        if let Some(id) = instance {
+            command.env(NUMBER_VARIABLE, id.number()).env(TOKEN_VARIABLE, &token);
+        }
+        let mut application = self.spawn(&mut command)?;
+        if let Some(id) = instance {
+            let launch = Launch { group: application.group(), token };
+            let recorded = &mut self.stage.record().instances[id.index()];
+            recorded.begin_life(self.stage.now());
+            recorded.launch = Some(launch.clone());
+            application.role = Role::Instance(id, launch);
+        }
+        let label = instance.map_or_default(|id| format!("{id}: "));
+        application.readers = vec![
+            self.stage.read_output(output, label.clone(), (!self.is_quiet).then(io::stdout)),
+            self.stage.read_output(errors, label, (!self.is_quiet).then(io::stderr)),
+        ];
+        Ok(application)
+    }
+
+    /// The command that runs `script` for the instance `id`.
+    pub fn script(
+        &self,
+        script: &str,
+        id: InstanceId,
+        number: Option<Number>,
+    ) -> Result<Command, String> {
+        if let Some(entrance) = &self.entrance {
+            return entrance.script(id, script, &variables(id, number));
+        }
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).envs(variables(id, number));
+        Ok(command)
+    }
+
+    /// Runs a probe's `command`. Its output is discarded, unless docker's errors must be found
+    /// there.
+    pub async fn probe(&self, mut command: Command) -> Result<ExitStatus, String> {
+        if self.entrance.is_some() {
+            return Ok(self.execute(command).await?.status);
+        }
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        self.run_aside(command).await
+    }
+
+    /// Returns the output of a `script` that succeeds. The error quotes the script's last
+    /// complaint.
+    pub async fn capture(
+        &self,
+        script: &str,
+        id: InstanceId,
+        number: Option<Number>,
+    ) -> Result<Vec<u8>, String> {
+        let command = self.script(script, id, number).map_err(|why| format!("did not run: {why}"));
+        let Output { status, stdout, stderr } = self.execute(command?).await?;
+        let Some(how) = failure(Some(status)) else { return Ok(stdout) };
+        let errors = String::from_utf8_lossy(&stderr);
+        let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
+        Err(how + &complaint.map_or_default(|line| format!(" ({})", printable(line.trim()))))
+    }
+
+    async fn execute(&self, mut command: Command) -> Result<Output, String> {
+        let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
+        let ((from_output, to_output), (from_errors, to_errors)) = (pipe()?, pipe()?);
+        command.stdout(to_output).stderr(to_errors);
+        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let status = {
+            let reading =
+                try_join(collect(from_output, &mut stdout), collect(from_errors, &mut stderr));
+            let (mut reading, mut running) = (pin!(reading), pin!(self.run_aside(command)));
+            tokio::select! {
+                read = &mut reading => {
+                    read?;
+                    running.await?
+                }
+                status = &mut running => {
+                    timeout(DRAIN_WITHIN, reading).await.ok().transpose()?;
+                    status?
+                }
+            }
+        };
+        let output = Output { status, stdout, stderr };
+        match self.entrance.as_ref().and_then(|_| docker_error(&output)) {
+            Some(why) => Err(format!("did not run: {}", printable(&why))),
+            None => Ok(output),
+        }
+    }
+
+    /// Runs a command whose calls to the cluster are not the application's.
+    async fn run_aside(&self, mut command: Command) -> Result<ExitStatus, String> {
+        let mut shell = self.spawn(&mut command)?;
+        // The command owns this process's ends of the pipes, which would keep them open.
+        drop(command);
+        self.stage.record().probes.insert(shell.group());
+        shell.role = Role::Probe;
+        shell.exited().await;
+        shell.end().await.ok_or_else(|| "could not get the script's exit status".to_owned())
+    }
+
+    fn spawn(&self, command: &mut Command) -> Result<Application, String> {
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+        match Process::spawn(command.process_group(0)) {
+            Ok(process) => {
+                let (stage, role) = (self.stage.clone(), Role::Other);
+                Ok(Application { stage, process, role, is_over: false, readers: Vec::new() })
+            }
+            Err(why) => Err(format!("could not start: {}: {why}", command.get_program().display())),
+        }
+    }
+}
+
+/// Reads `pipe` to its end. Too much output is an error, because a cut would look like lost writes.
+async fn collect(pipe: PipeReader, bytes: &mut Vec<u8>) -> Result<(), String> {
+    let unreadable = |why| format!("has unreadable output: {why}");
+    let pipe = Receiver::from_owned_fd(pipe.into()).map_err(unreadable)?;
+    let length = pipe.take(CAPTURED_BYTES_MAX + 1).read_to_end(bytes).await.map_err(unreadable)?;
+    if length as u64 > CAPTURED_BYTES_MAX {
+        return Err(format!("printed more than {} MiB", CAPTURED_BYTES_MAX >> 20));
+    }
+    Ok(())
+}
+
+enum Role {
+    /// An instance of the application. Its daemons are killed when it exits, as in a container.
+    Instance(InstanceId, Launch),
+    Probe,
+    Other,
+}
+
+/// A running command. Dropping this value kills the command's process group.
+pub struct Application {
+    stage: Arc<Stage>,
+    process: Process,
+    role: Role,
+    is_over: bool,
+    readers: Vec<JoinHandle<()>>,
+}
+
+impl Application {
+    fn group(&self) -> i32 {
+        self.process.pid().as_raw_pid()
+    }
+
+    /// Waits for the process to exit without reaping it, so that its process group id cannot be
+    /// reused.
+    pub async fn exited(&self) {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        while matches!(waitid(WaitId::Pid(self.process.pid()), options), Ok(None)) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits for the exit. The error says how the command has failed.
+    pub async fn outcome(self) -> Result<(), String> {
+        self.exited().await;
+        failure(self.end().await).map_or(Ok(()), Err)
+    }
+
+    /// Like [`stop`](Self::stop), for a command whose work is over.
+    pub async fn end(self) -> Option<ExitStatus> {
+        self.end_life();
+        self.stop(EXIT_WITHIN).await
+    }
+
+    fn end_life(&self) {
+        if let Role::Instance(id, _) = &self.role {
+            self.stage.record().instances[id.index()].end_life(self.stage.now());
+        }
+    }
+
+    /// Sends SIGTERM to the process group, and SIGKILL after `grace`. Waits for the whole group,
+    /// because a shell exits before its children do.
+    pub async fn stop(mut self, grace: Duration) -> Option<ExitStatus> {
+        let group = self.process.pid();
+        kill_process_group(group, Signal::TERM).ok();
+        let emptied = async {
+            while matches!(self.process.try_wait(), Ok(None))
+                || test_kill_process_group(group).is_ok()
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        if timeout(grace, emptied).await.is_err() {
+            kill_process_group(group, Signal::KILL).ok();
+        }
+        self.is_over = true;
+        self.end_life();
+        self.release();
+        let drained = async {
+            while !self.readers.iter().all(JoinHandle::is_finished) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(DRAIN_WITHIN, drained).await.ok();
+        self.process.try_wait().ok().flatten()
+    }
+
+    fn release(&mut self) {
+        match std::mem::replace(&mut self.role, Role::Other) {
+            Role::Instance(id, launch) => {
+                procfs::kill_descendants(&launch);
+                self.stage.record().instances[id.index()].launch = None;
+            }
+            Role::Probe => drop(self.stage.record().probes.remove(&self.group())),
+            Role::Other => {}
+        }
+    }
+}
+
+impl Drop for Application {
+    fn drop(&mut self) {
+        self.release();
+        if !self.is_over {
+            kill_process_group(self.process.pid(), Signal::KILL).ok();
+        }
+    }
+}
+
+/// Describes a failed exit, or returns `None` for a successful one.
+pub fn failure(status: Option<ExitStatus>) -> Option<String> {
+    match status {
+        Some(status) if status.success() => None,
+        Some(status) => Some(format!("ended with {status}")),
+        None => Some("ended without a status".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::report::secrets;
+
+    #[tokio::test]
+    async fn lab_records_the_shutdown_output_of_an_application_started_through_a_shell() {
+        let stage = Arc::new(Stage::new(3, 0, true));
+        secrets::add("shutdown-7");
+        let environment = vec![("SECRET", "shutdown-7".to_owned())];
+        let launcher =
+            Launcher { stage: stage.clone(), environment, entrance: None, is_quiet: true };
+        let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM
+            echo "up $SECRET"; while :; do sleep 0.05; done) 2>/dev/null & wait"#;
+        let application = launcher.start(&["sh", "-c", script], None).unwrap();
+        while stage.record().output.is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+        application.end().await;
+        let lines: Vec<_> =
+            stage.record().output.iter().map(|(_, line)| line.to_string()).collect();
+        assert_eq!(lines, ["up [redacted]", "down"]);
+    }
+}

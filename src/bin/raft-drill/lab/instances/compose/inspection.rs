@@ -1,0 +1,105 @@
+//! What `docker inspect` says about a container.
+
+use super::model::{entries, items, text};
+use super::plan::Replica;
+use crate::lab::instances::relay::Tree;
+use crate::shared::docker;
+use serde_json::Value;
+use std::net::IpAddr;
+
+/// The start time of a container that has never run begins with this year.
+const NEVER: &str = "0001-";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// The container runs, or is paused.
+    Alive,
+    /// The container has not started yet, or docker is about to restart it.
+    Waiting,
+    /// The container has exited with this code, and docker leaves it so.
+    Exited(i64),
+}
+
+#[derive(Clone, Debug)]
+pub struct Inspection {
+    pub id: String,
+    pub replica: Replica,
+    pub status: Status,
+    /// The time of the latest start, in docker's notation.
+    pub started: Option<String>,
+    /// The id of the container's first process, on docker's host.
+    pub pid: i32,
+    pub addresses: Vec<IpAddr>,
+    /// The command of the health check, from the service or from its image.
+    pub health_check: Option<Vec<String>>,
+}
+
+impl Inspection {
+    pub async fn of_all(ids: &[String]) -> Result<Vec<Self>, String> {
+        let mut command = docker::command(&["container", "inspect"]);
+        command.args(ids);
+        let all: Vec<Value> = serde_json::from_str(&docker::run(command).await?)
+            .map_err(|why| format!("`docker inspect` printed no list: {why}"))?;
+        Ok(all.iter().map(Self::parse).collect())
+    }
+
+    pub(super) fn parse(container: &Value) -> Self {
+        let (state, config) = (&container["State"], &container["Config"]);
+        let label = |name: &str| text(&config["Labels"][format!("com.docker.compose.{name}")]);
+        let networks = entries(&container["NetworkSettings"]["Networks"]);
+        let addresses = networks.flat_map(|(_, on)| [&on["IPAddress"], &on["GlobalIPv6Address"]]);
+        let words = |list| items(list).map(|word| text(word).to_owned()).collect::<Vec<_>>();
+        let shell = Some(words(&config["Shell"])).filter(|shell| !shell.is_empty());
+        let shell = shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
+        Self {
+            id: text(&container["Id"]).to_owned(),
+            replica: Replica {
+                service: label("service").to_owned(),
+                number: label("container-number").parse().unwrap_or(1),
+            },
+            status: match text(&state["Status"]) {
+                "running" | "paused" => Status::Alive,
+                "created" | "restarting" => Status::Waiting,
+                _ => Status::Exited(state["ExitCode"].as_i64().unwrap_or_default()),
+            },
+            started: Some(text(&state["StartedAt"]).to_owned()).filter(|at| !at.starts_with(NEVER)),
+            pid: state["Pid"].as_i64().and_then(|pid| pid.try_into().ok()).unwrap_or_default(),
+            addresses: addresses.filter_map(|address| text(address).parse().ok()).collect(),
+            health_check: match words(&config["Healthcheck"]["Test"]).split_first() {
+                Some((kind, command)) if kind == "CMD" => Some(command.to_vec()),
+                Some((kind, script)) if kind == "CMD-SHELL" => Some([&shell, script].concat()),
+                _ => None,
+            },
+        }
+    }
+
+    pub fn processes(&self) -> Tree {
+        Tree { root: self.pid, container: self.id.clone() }
+    }
+
+    /// The container's name in reports.
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.replica.service, self.replica.number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn health_check_becomes_the_command_that_docker_runs() {
+        for (test, shell, expected) in [
+            (json!(["CMD", "/check", "a b"]), json!(null), Some("/check|a b")),
+            (json!(["CMD-SHELL", "a || b"]), json!(null), Some("/bin/sh|-c|a || b")),
+            (json!(["CMD-SHELL", "a"]), json!(["bash", "-ec"]), Some("bash|-ec|a")),
+            (json!(["NONE"]), json!(null), None),
+            (json!(null), json!(null), None),
+        ] {
+            let container = json!({"Config": {"Healthcheck": {"Test": test}, "Shell": shell}});
+            let command = Inspection::parse(&container).health_check.map(|words| words.join("|"));
+            assert_eq!(command.as_deref(), expected);
+        }
+    }
+}

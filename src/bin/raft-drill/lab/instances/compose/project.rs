@@ -1,0 +1,263 @@
+//! The copy of the user's project in one run, from its creation to its removal.
+
+use super::census::Census;
+use super::cleanup::{OWNER_LABEL, PROJECT_LABEL};
+use super::containers::{Containers, relay_command};
+use super::credentials::Variables;
+use super::exec::Entrance;
+use super::gateway::Bridge;
+use super::inspection::Inspection;
+use super::model::{entries_mut, items};
+use super::plan::{Plan, Target};
+use super::{cleanup, credentials, separation};
+use crate::lab::history::instance::{InstanceId, Ms};
+use crate::lab::instances::relay::Tunnel;
+use crate::lab::report::secrets::output;
+use crate::lab::run::stage::Stage;
+use crate::shared::cluster::processes::temporary_directory;
+use crate::shared::docker;
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::io::{self, Seek as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const HOST_RELAY_OPTIONS: [&str; 4] =
+    ["--network=host", "--userns=host", "--user=0", "--cap-add=NET_ADMIN"];
+const NO_HOST_RELAY: &str = "the lab cannot close the copy's networks. That needs an image of this \
+    release, and a container with --network=host. To run with open networks, give --allow-network";
+
+/// Where the containers find the lab's certificates.
+const SHARED_FOLDER: &str = "/raft-lab";
+const SHARED_VOLUME: &str = "raft-lab";
+/// The timeout for the conditions of `depends_on`.
+const UP_WITHIN: Duration = Duration::from_mins(5);
+
+/// A name for one run of a plan. Dropping this value removes all that bears the name, so the value
+/// must outlive the runtime whose tasks use docker.
+pub struct Project<'p> {
+    pub plan: &'p Plan,
+    /// The folder of the first compose file, in which Compose finds `.env`.
+    directory: &'p Path,
+    secret_variables: &'p Variables,
+    pub name: String,
+}
+
+/// The lab's variables that name a file, and those that name a user.
+const FILE_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
+const LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD"];
+
+/// What the lab gives to the services of a project.
+#[derive(Default)]
+struct Provisions {
+    variables: Vec<(&'static str, String)>,
+    /// The files for [`SHARED_FOLDER`].
+    files: Vec<PathBuf>,
+}
+
+impl Provisions {
+    /// Selects from the lab's `variables`. A project with an etcd of its own keeps its addresses.
+    fn new(plan: &Plan, variables: Vec<(&'static str, String)>) -> Self {
+        let mut provisions = Self::default();
+        for (name, value) in variables.into_iter().filter(|_| !plan.gateways.is_empty()) {
+            if FILE_VARIABLES.contains(&name) {
+                let file = PathBuf::from(value);
+                let shared = Path::new(SHARED_FOLDER).join(file.file_name().unwrap_or_default());
+                provisions.variables.push((name, shared.display().to_string()));
+                provisions.files.push(file);
+            } else if plan.has_lab_host() || LOGIN_VARIABLES.contains(&name) {
+                provisions.variables.push((name, value));
+            }
+        }
+        provisions
+    }
+}
+
+/// A project whose containers exist, and have not started.
+pub struct Created {
+    pub entrance: Arc<Entrance>,
+    model: Value,
+    /// The container of each gateway, by service.
+    gateways: BTreeMap<String, String>,
+}
+
+impl<'p> Project<'p> {
+    pub(super) fn new(
+        plan: &'p Plan,
+        directory: &'p Path,
+        secret_variables: &'p Variables,
+    ) -> Self {
+        Self {
+            plan,
+            directory,
+            secret_variables,
+            name: format!("raft-lab-{:08x}", rand::random::<u32>()),
+        }
+    }
+
+    /// The plan's model, with the project's labels and the `provisions`.
+    fn model(&self, provisions: &Provisions) -> Value {
+        let (mut model, labels) = (self.plan.model.clone(), json!({PROJECT_LABEL: self.name}));
+        separation::rename_builds(&mut model, &self.name, &self.plan.image);
+        model["name"] = json!(self.name);
+        let shares_files = !provisions.files.is_empty();
+        for (name, service) in entries_mut(&mut model["services"]) {
+            let is_gateway = self.plan.is_gateway(name);
+            service["labels"] = labels.clone();
+            service["logging"] = json!({"driver": if is_gateway { "none" } else { "json-file" }});
+            for (variable, value) in provisions.variables.iter().filter(|_| !is_gateway) {
+                service["environment"][variable] = json!(value);
+            }
+            if shares_files {
+                let shared = json!({
+                    "type": "volume", "source": SHARED_VOLUME, "target": SHARED_FOLDER,
+                    "read_only": !is_gateway,
+                });
+                service["volumes"] = items(&service["volumes"]).cloned().chain([shared]).collect();
+            }
+        }
+        if shares_files {
+            model["volumes"][SHARED_VOLUME] = json!({});
+        }
+        for section in ["networks", "volumes"] {
+            let all = model.get_mut(section).into_iter().flat_map(entries_mut);
+            for (_, own) in all.filter(|(_, it)| it["external"] != true) {
+                own["labels"] = labels.clone();
+            }
+        }
+        model
+    }
+
+    /// Runs Compose on `model`. The model has the user's secrets, so its file has no name.
+    async fn compose(&self, model: &Value, args: &[&str]) -> Result<(), String> {
+        let file = || -> io::Result<_> {
+            let mut file = tempfile::tempfile_in(temporary_directory().map_err(io::Error::other)?)?;
+            serde_json::to_writer(&mut file, model)?;
+            file.rewind().map(|()| file)
+        };
+        let mut command = docker::compose();
+        command.args(["--ansi=never", "--file=-", "--project-name", &self.name]);
+        command.arg("--project-directory").arg(self.directory).args(args);
+        command.envs(self.secret_variables);
+        command.stdin(file().map_err(|why| format!("cannot write the project's copy: {why}"))?);
+        docker::run(command).await.map(drop)
+    }
+
+    /// Starts the container that marks the project as owned, for as long as the runtime lives.
+    async fn claim(&self) -> Result<(), String> {
+        let (label, image) = (format!("--label={OWNER_LABEL}={}", self.name), &self.plan.image);
+        let command = relay_command(&self.name, image, &["--network=none", &label]);
+        let (owner, closed) = Tunnel::open(command).await.map_err(|why| {
+            format!(
+                "the image {image:?} cannot run `/raft-drill lab relay`: build it anew with \
+                 `docker compose build` in a clone of raft-node, or change NODE_IMAGE. {why}"
+            )
+        })?;
+        tokio::spawn(async move { (closed.await, owner) });
+        Ok(())
+    }
+
+    /// Keeps the copy's broadcasts from the host, to which each bridge is an interface. `ours` is
+    /// docker's filter for the project.
+    async fn close_bridges(&self, ours: &str) -> Result<(), String> {
+        let networks = docker::run(docker::command(&["network", "ls", "--quiet", ours])).await?;
+        let command = relay_command(&self.name, &self.plan.image, &HOST_RELAY_OPTIONS);
+        let (host, _) = Tunnel::open(command).await?;
+        // Docker names a bridge after the short id of its network.
+        try_join_all(networks.lines().map(|id| host.close_bridge(format!("br-{id}")))).await?;
+        Ok(())
+    }
+
+    /// Builds the images, and creates the containers. `variables` are the lab's, with the
+    /// addresses of its own gateway. `limit` is the recovery timeout.
+    pub async fn create(
+        &self,
+        stage: &Arc<Stage>,
+        variables: Vec<(&'static str, String)>,
+        limit: Ms,
+    ) -> Result<Created, String> {
+        self.claim().await?;
+        let (plan, provisions) = (self.plan, Provisions::new(self.plan, variables));
+        let model = self.model(&provisions);
+        self.compose(&model, &["up", "--no-start"]).await?;
+        let ours = format!("--filter=label={PROJECT_LABEL}={}", self.name);
+        if plan.is_closed {
+            self.close_bridges(&ours).await.map_err(|why| format!("{NO_HOST_RELAY} ({why})"))?;
+        }
+        let list = ["ps", "--all", "--quiet", &ours, "--filter=label=com.docker.compose.oneoff"];
+        let ids = docker::run(docker::command(&list)).await?;
+        let ids: Vec<_> = ids.lines().map(str::to_owned).collect();
+        credentials::search_containers(&ids).await?;
+        let all = Inspection::of_all(&ids).await?;
+        let (gateways, others): (Vec<_>, _) =
+            all.into_iter().partition(|container| plan.is_gateway(&container.replica.service));
+        if let Some(gateway) = gateways.first() {
+            try_join_all(provisions.files.iter().map(|file| share(file, &gateway.id))).await?;
+        }
+        let census = Census::new(others, &plan.instances, limit);
+        let describe = |index| {
+            let id = InstanceId::from_index(index);
+            let container = census.of_instance(id).ok_or(format!("Compose created no {id}"))?;
+            Ok::<_, String>(format!("{id} is {}", container.name()))
+        };
+        let names: Vec<_> = (0..plan.instances.len()).map(describe).collect::<Result<_, _>>()?;
+        let note = format!("In {}, {}.", self.name, names.join(", "));
+        output::progress(&note);
+        stage.record().course.notes.push(note);
+        let containers = Containers::follow(stage.clone(), &self.name, plan, census);
+        let entrance = Arc::new(Entrance::new(containers, plan.instances.len()).await);
+        let gateways = gateways.into_iter().map(|found| (found.replica.service, found.id));
+        Ok(Created { entrance, model, gateways: gateways.collect() })
+    }
+
+    /// Starts the gateways, and then the project's own services. `address` gives the lab's address
+    /// for each target of a gateway.
+    pub async fn start(
+        &self,
+        stage: &Arc<Stage>,
+        created: &Created,
+        address: impl Fn(Target) -> SocketAddr,
+    ) -> Result<(), String> {
+        let (containers, address) = (&created.entrance.containers, &address);
+        let opened = self.plan.gateways.iter().map(|gateway| async move {
+            let failed = |why| format!("the gateway {} did not start: {why}", gateway.service);
+            let id =
+                created.gateways.get(&gateway.service).ok_or(failed("it is missing".into()))?;
+            let attach = docker::command(&["start", "--attach", "--interactive", id]);
+            let (tunnel, _) = Tunnel::open(attach).await.map_err(failed)?;
+            for &(port, target) in &gateway.ports {
+                let (stage, containers) = (stage.clone(), containers.clone());
+                let bridge = Bridge { stage, containers, port, to: address(target) };
+                tokio::spawn(bridge.serve(tunnel.clone()));
+            }
+            Ok::<_, String>(())
+        });
+        try_join_all(opened).await?;
+        stage.record().course.runs_closed_copy = self.plan.is_closed;
+        let up = self.compose(&created.model, &["up", "--detach", "--no-recreate", "--no-build"]);
+        let late = "the project did not start in five minutes: check its `depends_on`";
+        let started = timeout(UP_WITHIN, up).await.unwrap_or_else(|_| Err(late.to_owned()));
+        containers.refresh().await.and(started)
+    }
+}
+
+/// Copies `file` into the shared volume, for any user of any container to read.
+async fn share(file: &Path, gateway: &str) -> Result<(), String> {
+    std::fs::set_permissions(file, Permissions::from_mode(0o644)).map_err(|why| why.to_string())?;
+    let mut command = docker::command(&["cp"]);
+    command.arg(file).arg(format!("{gateway}:{SHARED_FOLDER}"));
+    docker::run(command).await.map(drop)
+}
+
+impl Drop for Project<'_> {
+    fn drop(&mut self) {
+        cleanup::remove(&self.name);
+        cleanup::remove_abandoned();
+    }
+}

@@ -1,0 +1,106 @@
+//! Reads process information from `/proc`. Finds no processes on systems other than Linux.
+
+use crate::lab::history::instance::Launch;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::collections::BTreeSet;
+use std::fs;
+
+/// The environment variable that holds the token of a [`Launch`].
+pub const TOKEN_VARIABLE: &str = "LAB_INSTANCE_TOKEN";
+/// The maximum number of ancestors to visit. Reused process ids could otherwise cause a cycle.
+const GENERATIONS_MAX: usize = 64;
+
+#[derive(Clone)]
+pub struct Status {
+    pub pid: i32,
+    pub program: String,
+    is_zombie: bool,
+    parent: i32,
+    pub group: i32,
+}
+
+impl Status {
+    pub fn read(pid: i32) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        let mut fields = rest.split(' ');
+        let is_zombie = fields.next()? == "Z";
+        let program = program.as_bytes().escape_ascii().to_string();
+        let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        Some(Self { pid, program, is_zombie, parent, group })
+    }
+
+    /// The process and its ancestors.
+    pub fn with_ancestors(&self) -> impl Iterator<Item = Self> + use<> {
+        let chain = std::iter::successors(Some(self.clone()), |child| Self::read(child.parent));
+        chain.take(GENERATIONS_MAX)
+    }
+
+    /// The value that the variable had when the process started.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let environment = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
+        let value = |entry: &[u8]| {
+            let value = entry.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?;
+            String::from_utf8(value.to_vec()).ok()
+        };
+        environment.split(|byte| *byte == 0).find_map(value)
+    }
+
+    /// Whether this process or an ancestor has the process group or the environment token of
+    /// `launch`. Ancestors are checked because a program may clear or overwrite its environment.
+    pub fn descends_from(&self, launch: &Launch) -> bool {
+        self.with_ancestors().any(|process| {
+            process.group == launch.group
+                || process.variable(TOKEN_VARIABLE).as_ref() == Some(&launch.token)
+        })
+    }
+}
+
+pub fn runs(pid: i32) -> bool {
+    Status::read(pid).is_some_and(|process| !process.is_zombie)
+}
+
+/// The ids of all processes, in ascending order.
+pub fn pids() -> Vec<i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// The lab's children and their descendants, the youngest first. The list omits daemons, which have
+/// lost their parent, and is empty on a kernel without `CONFIG_PROC_CHILDREN`.
+pub fn own_descendants() -> Vec<i32> {
+    let (mut found, mut parents) = (BTreeSet::new(), vec![std::process::id().cast_signed()]);
+    while let Some(parent) = parents.pop() {
+        for thread in fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten() {
+            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            let children = children.split(' ').filter_map(|pid| pid.parse().ok());
+            parents.extend(children.filter(|pid| found.insert(*pid)));
+        }
+    }
+    found.into_iter().rev().collect()
+}
+
+/// The running processes that descend from `launch`.
+pub fn descendants(launch: &Launch) -> Vec<Status> {
+    let all = pids().into_iter().filter_map(Status::read);
+    all.filter(|process| !process.is_zombie && process.descends_from(launch)).collect()
+}
+
+pub fn signal_group(group: i32, signal: Signal) {
+    if let Some(group) = Pid::from_raw(group) {
+        kill_process_group(group, signal).ok();
+    }
+}
+
+/// Kills all processes that descend from `launch`, to simulate the loss of a machine.
+pub fn kill_descendants(launch: &Launch) {
+    // List the descendants before killing any, because orphans lose the link to their parent. The
+    // group must not finish its work meanwhile.
+    signal_group(launch.group, Signal::STOP);
+    let found = descendants(launch);
+    signal_group(launch.group, Signal::KILL);
+    for pid in found.iter().filter_map(|process| Pid::from_raw(process.pid)) {
+        kill_process(pid, Signal::KILL).ok();
+    }
+}

@@ -1,0 +1,113 @@
+//! Freezes the processes of a container by signals, from the process namespace of docker's host.
+//!
+//! `docker pause` cannot do this job. If a pause meets a `docker exec` or a health check that is
+//! just starting, `docker unpause` hangs for ever, at least with containerd 1.6.20. The process of
+//! an exec does not descend from the container's first process, so it gets no signal here.
+
+use crate::lab::instances::procfs;
+use crate::lab::instances::procfs::Status;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::io;
+
+/// The first process of a container, with its descendants.
+#[derive(Serialize, Deserialize)]
+pub struct Tree {
+    pub root: i32,
+    /// The container's id, which is part of the name of its control group.
+    pub container: String,
+}
+
+impl Tree {
+    /// Stops parents before their children, so that no parent sees a child stop.
+    pub fn freeze(&self) -> io::Result<()> {
+        let mut stopped = BTreeSet::new();
+        // A process may fork between a listing and its signal.
+        loop {
+            let mut fresh = self.parents_first()?;
+            fresh.retain(|pid| stopped.insert(*pid));
+            if fresh.is_empty() {
+                return Ok(());
+            }
+            fresh.into_iter().try_for_each(|pid| signal(pid, Signal::STOP))?;
+        }
+    }
+
+    pub fn thaw(&self) -> io::Result<()> {
+        self.parents_first()?.into_iter().rev().try_for_each(|pid| signal(pid, Signal::CONT))
+    }
+
+    /// Fails if the root is outside the container, because a process id may have been reused.
+    fn parents_first(&self) -> io::Result<Vec<i32>> {
+        let Self { root, container } = self;
+        let groups = std::fs::read_to_string(format!("/proc/{root}/cgroup")).unwrap_or_default();
+        if !groups.contains(container) {
+            return Err(io::Error::other(format!("the container has no process {root}")));
+        }
+        let with_depth = |pid| {
+            let depth = Status::read(pid)?.with_ancestors().position(|above| above.pid == *root)?;
+            Some((depth, pid))
+        };
+        let found: BTreeSet<_> = procfs::pids().into_iter().filter_map(with_depth).collect();
+        Ok(found.into_iter().map(|(_, pid)| pid).collect())
+    }
+}
+
+/// A process that has exited meanwhile needs no signal.
+fn signal(pid: i32, signal: Signal) -> io::Result<()> {
+    match Pid::from_raw(pid).map(|pid| kill_process(pid, signal)) {
+        None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
+        Some(Err(why)) => Err(why.into()),
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+    use std::io::{BufRead as _, BufReader};
+    use std::process::{Child, Command, Stdio};
+    use std::time::{Duration, Instant};
+
+    /// A shell with a child in another session, and the ids of both. Both end with their input.
+    fn family() -> (Child, [i32; 2]) {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "setsid sh -c 'echo $$; exec cat'; exit"]);
+        let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let child = BufReader::new(shell.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        let pids = [shell.id().cast_signed(), child.parse().unwrap()];
+        (shell, pids)
+    }
+
+    fn is_stopped(pid: i32) -> bool {
+        std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") T ")
+    }
+
+    #[test]
+    fn freeze_stops_all_descendants_and_no_other_process_until_the_thaw() {
+        let ((mut shell, inside), (mut stranger, outside)) = (family(), family());
+        let container = std::fs::read_to_string("/proc/self/cgroup").unwrap();
+        let tree = Tree { root: inside[0], container };
+        tree.freeze().unwrap();
+        // The test polls, because a signal takes effect only after `kill` has returned.
+        let deadline = Instant::now() + Duration::from_mins(1);
+        while !inside.into_iter().all(is_stopped) {
+            assert!(Instant::now() < deadline, "a process still runs");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert_eq!(outside.map(is_stopped), [false; 2]);
+        tree.thaw().unwrap();
+        assert_eq!(inside.map(is_stopped), [false; 2]);
+        assert!(shell.wait().unwrap().success() && stranger.wait().unwrap().success());
+    }
+
+    #[test]
+    fn process_outside_the_container_gets_no_signal() {
+        let (mut shell, pids) = family();
+        let tree = Tree { root: pids[0], container: "another-container".to_owned() };
+        assert!(tree.freeze().unwrap_err().to_string().contains("has no process"));
+        assert!(shell.wait().unwrap().success());
+    }
+}

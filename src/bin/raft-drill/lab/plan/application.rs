@@ -1,0 +1,185 @@
+//! The application under test: its command-line options, its `command`, each `probe` of it, and
+//! the `workload` that the lab stores through it.
+
+use crate::lab::check::finding::Rule;
+use crate::lab::check::standard::Standard;
+use crate::lab::history::instance::{InstanceId, Ms, NUMBER_VARIABLE};
+use crate::lab::workload::probe::Probe;
+use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use std::time::Duration;
+
+#[derive(Args)]
+pub struct ApplicationArgs {
+    #[arg(help = "The number of instances, each of which has its own number in LAB_INSTANCE")]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=InstanceId::MAX as u64))]
+    pub instances: Option<usize>,
+    /// A shell command that succeeds, or a URL that answers with 2xx, when an instance works
+    #[arg(long, value_name = "COMMAND|URL")]
+    pub ready: Option<Probe>,
+    #[arg(
+        help = "A shell command that succeeds, or a URL that answers with 2xx, when an instance \
+                  acts as the leader; both may name $LAB_INSTANCE"
+    )]
+    #[arg(long, value_name = "COMMAND|URL")]
+    pub leads: Option<Probe>,
+    #[arg(
+        help = "A shell command, or a URL for POST, that stores $LAB_NUMBER through an instance; \
+                success is an acknowledgement"
+    )]
+    #[arg(long, value_name = "COMMAND|URL")]
+    pub write: Option<Probe>,
+    /// A shell command or a URL that prints all stored numbers, separated by white space or as a
+    /// JSON array
+    #[arg(long, value_name = "COMMAND|URL", requires = "write")]
+    pub read: Option<Probe>,
+    /// How long a client may take to recover; the long faults last 5 s more
+    #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
+    recovery_timeout_s: u64,
+    /// Fail the run if a successor takes longer to replace a leader that a fault has hit
+    #[arg(long = "max-takeover-s", value_name = "SECONDS", value_parser = milliseconds)]
+    takeover_max: Option<Ms>,
+    /// Fail the run if the application is down for longer while the cluster is available
+    #[arg(long = "max-downtime-s", value_name = "SECONDS", value_parser = milliseconds)]
+    downtime_max: Option<Ms>,
+    /// Let warnings fail the run
+    #[arg(long)]
+    strict: bool,
+    /// Findings that never fail the run, because the application intends that behaviour
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
+    tolerate: Vec<Rule>,
+    /// Whether the instances are containers, each of which has its own loopback address.
+    #[arg(skip)]
+    pub has_containers: bool,
+}
+
+fn milliseconds(seconds: &str) -> Result<Ms, String> {
+    let time = seconds.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let rounded = time.and_then(|time| Ms::try_from((time.as_micros() + 500) / 1000).ok());
+    rounded.ok_or_else(|| "write a number of seconds, such as 10 or 0.5".to_owned())
+}
+
+impl ApplicationArgs {
+    pub fn standard(&self) -> Standard {
+        let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
+        Standard {
+            tolerated,
+            is_strict,
+            takeover_max: self.takeover_max,
+            downtime_max: self.downtime_max,
+            ..Standard::with_recovery_timeout(self.recovery_timeout_s)
+        }
+    }
+
+    pub fn has_probes(&self) -> bool {
+        self.ready.is_some() || self.leads.is_some() || self.write.is_some()
+    }
+
+    /// Rejects a `--leads` URL that is the same for all instances, which would always show two
+    /// leaders, and a limit that nothing measures, which would always hold.
+    pub fn check(&self) -> Result<(), String> {
+        let knows_leader = self.leads.is_some() || self.write.is_some();
+        if self.takeover_max.is_some() && !(self.instances > Some(1) && knows_leader) {
+            let why = "--max-takeover-s has nothing to measure: give --instances 2 or more, and \
+                       --leads or --write";
+            return Err(why.to_owned());
+        }
+        if self.read.as_ref().is_some_and(Probe::names_number) {
+            return Err("--read gets no LAB_NUMBER: let it print all stored numbers".to_owned());
+        }
+        if !self.has_containers {
+            self.check_downtime(self.ready.as_ref())?;
+        }
+        let is_own = |probe: &Probe| self.has_containers && probe.is_loopback_url();
+        let is_shared = |probe: &Probe| probe.is_one_url() && !is_own(probe);
+        if self.instances > Some(1) && self.leads.as_ref().is_some_and(is_shared) {
+            if self.has_containers {
+                let why =
+                    "--leads has one host for all instances: omit the host, as in :8000/leader";
+                return Err(why.to_owned());
+            }
+            return Err(format!(
+                "--leads has one URL for all instances: name the instance in the URL, in single \
+                 quotes to prevent expansion: 'http://127.0.0.1:800${NUMBER_VARIABLE}/leader'"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Rejects `--max-downtime-s` unless `--write` or the probe `ready` measures the downtime.
+    pub fn check_downtime(&self, ready: Option<&Probe>) -> Result<(), String> {
+        if self.downtime_max.is_some() && self.write.is_none() && ready.is_none() {
+            return Err("--max-downtime-s has nothing to measure: give --write or --ready".into());
+        }
+        Ok(())
+    }
+
+    /// The scripts among the probes.
+    pub fn scripts(&self) -> impl Iterator<Item = &str> {
+        let probes = [&self.ready, &self.leads, &self.write, &self.read].into_iter().flatten();
+        probes.filter_map(
+            |probe| if let Probe::Script(script) = probe { Some(&**script) } else { None },
+        )
+    }
+
+    /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
+    /// empty.
+    pub fn hosts(&self) -> Vec<String> {
+        let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
+        let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();
+        let probes = [&self.leads, &self.ready, &self.read, &self.write];
+        probes.into_iter().flatten().find_map(hosts).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        application: ApplicationArgs,
+    }
+
+    #[test]
+    fn limit_needs_a_number_of_seconds_and_something_that_measures_it() {
+        for (options, is_valid) in [
+            ("--max-takeover-s=0.3 --instances=2 --write=true", true),
+            ("--max-takeover-s=10 --instances=2 --leads=true", true),
+            ("--max-takeover-s=10 --instances=2 --ready=true", false),
+            ("--max-takeover-s=10 --instances=1 --leads=true", false),
+            ("--max-downtime-s=0 --ready=true", true),
+            ("--max-downtime-s=10 --write=true", true),
+            ("--max-downtime-s=10 --leads=true", false),
+            ("--max-downtime-s=10s --write=true", false),
+            ("--max-downtime-s=-1 --write=true", false),
+            ("--max-downtime-s=NaN --write=true", false),
+            ("--read=true", false),
+            ("--write=$LAB_NUMBER --read=true", true),
+            ("--write=true --read=$LAB_NUMBER", false),
+        ] {
+            let cli = Cli::try_parse_from(["lab"].into_iter().chain(options.split(' ')));
+            assert_eq!(cli.is_ok_and(|cli| cli.application.check().is_ok()), is_valid, "{options}");
+        }
+        assert_eq!(milliseconds("0.3"), Ok(300));
+    }
+
+    #[test]
+    fn one_url_of_leads_is_refused_unless_each_container_answers_it_itself() {
+        for (url, has_containers, is_valid) in [
+            (":8000/leader", true, true),
+            ("http://127.0.0.1:8000/leader", true, true),
+            ("http://app$LAB_INSTANCE:8000/leader", true, true),
+            ("http://app:8000/leader", true, false),
+            (":8000/leader", false, false),
+        ] {
+            let cli = Cli::try_parse_from(["lab", "--instances=2", "--leads", url]).unwrap();
+            let application = ApplicationArgs { has_containers, ..cli.application };
+            assert_eq!(application.check().is_ok(), is_valid, "{url}, {has_containers}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Guesses or searches for the command that reproduces a finding with the fewest faults.
+
+use super::shell;
+use crate::lab::check::charges::Charge;
+use crate::lab::check::finding::{Finding, Rule};
+use crate::lab::check::verdict::Verdict;
+use crate::lab::etcd::rules::fault_at;
+use crate::lab::faults::schedule::Scenario;
+use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::Record;
+use crate::lab::history::traffic::Method;
+use crate::shared::cluster::processes::member_name;
+use std::collections::BTreeMap;
+
+/// The failures of a run: each violated rule, with the user agent that violated it.
+pub type Failures = Vec<(Rule, String)>;
+
+/// Identifies a failure across runs, or returns `None` for a warning. Process ids and instance
+/// numbers are removed, because they differ between runs.
+pub fn failure(charge: &Charge) -> Option<(Rule, String)> {
+    let Finding { rule, client, .. } = &charge.finding;
+    let (agent, process) = client.rsplit_once(" (").unwrap_or(("", client));
+    let program = process.replace(|c: char| c.is_ascii_digit() || ".:)".contains(c), "");
+    charge.fails.then(|| (*rule, format!("{agent}{program}")))
+}
+
+/// Formats `fault` as a `--scenario` step with `target`, and with its duration if the user gave
+/// one.
+fn step(fault: &Fault, target: Option<String>) -> String {
+    let duration = fault.duration.map(|ms| match ms % 1000 {
+        0 => format!("{}s", ms / 1000),
+        _ => format!("{ms}ms"),
+    });
+    let kind = if fault.kind == Kind::Outside { Kind::KillInstance } else { fault.kind };
+    let parts: Vec<_> = [Some(kind.name()), target, duration].into_iter().flatten().collect();
+    parts.join(":")
+}
+
+/// Formats `fault` as a `--scenario` step without a target member, so that the schedule picks one.
+/// A fault of an application instance keeps its target, such as `standby`.
+fn unaimed(fault: &Fault) -> String {
+    step(fault, fault.instance.and(fault.aim.clone()).filter(|aim| aim != "leader"))
+}
+
+/// Formats `fault` as a `--scenario` step that affects the client of `finding` again.
+fn aimed(fault: &Fault, finding: &Finding) -> String {
+    match fault.member {
+        // For these faults, the schedule already picks the member that the client uses.
+        _ if matches!(fault.kind, Kind::Silent | Kind::Partition) => unaimed(fault),
+        Some(_) if finding.method == Some(Method::Watch) => step(fault, Some("watched".into())),
+        Some(member) => step(fault, Some(member_name(member))),
+        None => unaimed(fault),
+    }
+}
+
+/// The scenarios that may reproduce `finding`, in the order to try them: shortest and likeliest
+/// first.
+fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
+    let Some(fault) = fault_at(record, finding.at).or(record.faults.first()) else {
+        return Vec::new();
+    };
+    let repeated = |step: String| vec![step; finding.rule.faults_needed()].join(",");
+    let targeted = aimed(fault, finding);
+    let earlier: Vec<String> = record.faults[..fault.id].iter().map(unaimed).collect();
+    let mut all = vec![repeated(targeted.clone()), repeated(unaimed(fault))];
+    // Also try the previous fault, whose effect may have shown only during this fault.
+    all.extend(earlier.last().cloned().map(repeated));
+    all.extend(earlier.iter().rev().map(|first| format!("{first},{targeted}")));
+    all.extend((earlier.len() > 1).then(|| format!("{},{}", earlier.join(","), unaimed(fault))));
+    all
+}
+
+/// Rebuilds the lab's command line from `words`, with `scenario` as `--scenario` and without
+/// `--reduce`.
+fn command(words: &[String], scenario: &str) -> String {
+    let (options, application) = words.split_at(words.iter().take_while(|w| *w != "--").count());
+    let is_kept = |(at, word): &(usize, &String)| {
+        let is_value = *at > 0 && options[at - 1] == "--scenario";
+        !is_value && !["--scenario", "--reduce"].contains(&word.split('=').next().unwrap_or(word))
+    };
+    let options = options.iter().enumerate().filter(is_kept).map(|(_, word)| word.as_str());
+    let all = options.chain(["--scenario", scenario]).chain(application.iter().map(String::as_str));
+    all.map(shell::quoted).collect::<Vec<_>>().join(" ")
+}
+
+/// For a finding about the application's failover, returns a scenario with all faults since the
+/// previous failover. Any of those faults may have broken the standby instance, which goes
+/// unnoticed until the standby must take over.
+fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
+    let is_takeover =
+        |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
+    let is_about_leaders = matches!(finding.rule, Rule::TwoLeaders | Rule::NoLeader);
+    let fault =
+        fault_at(record, finding.at).filter(|fault| is_about_leaders && is_takeover(fault))?;
+    let first = record.faults[..fault.id].iter().rposition(is_takeover).map_or(0, |at| at + 1);
+    Some(record.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
+}
+
+/// For each group of findings: an introductory sentence, and a command that probably reproduces the
+/// findings.
+pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
+    let suggestion = |charge: &Charge| {
+        let likeliest = || candidates(record, &charge.finding).into_iter().next();
+        let Some(guess) = since_takeover(record, &charge.finding).or_else(likeliest) else {
+            return Default::default();
+        };
+        let hint = if charge.fails { " (check with --reduce)" } else { "" };
+        (format!("This command probably reproduces the finding{hint}:"), command(words, &guess))
+    };
+    verdict.charges.iter().map(suggestion).collect()
+}
+
+/// Like [`suggestions`], but runs candidate scenarios until one reproduces each failure. `try_run`
+/// returns `None` to abort the search.
+pub fn search(
+    record: &Record,
+    verdict: &Verdict,
+    words: &[String],
+    mut try_run: impl FnMut(&Scenario) -> Option<Failures>,
+) -> Vec<(String, String)> {
+    let (mut repeats, mut runs) = (suggestions(record, verdict, words), BTreeMap::new());
+    'charges: for (charge, repeat) in verdict.charges.iter().zip(&mut repeats) {
+        let Some(wanted) = failure(charge) else { continue };
+        let all = candidates(record, &charge.finding);
+        for (index, name) in all.iter().enumerate() {
+            // Cache each scenario's result, so that other findings can reuse it. A scenario that is
+            // listed twice for one finding is meant to run twice, so the cache key distinguishes
+            // the second attempt.
+            let run = (name.clone(), all[..index].contains(name));
+            if !runs.contains_key(&run) {
+                let Some(failures) = name.parse().ok().and_then(|scenario| try_run(&scenario))
+                else {
+                    break 'charges;
+                };
+                runs.insert(run.clone(), failures);
+            }
+            if runs[&run].contains(&wanted) {
+                *repeat = ("This command reproduced the finding:".to_owned(), command(words, name));
+                continue 'charges;
+            }
+        }
+        let Some(first) = all.first() else { continue };
+        let sentence = format!(
+            "None of {} further runs reproduced this finding. The first command tried was:",
+            all.len()
+        );
+        *repeat = (sentence, command(words, first));
+    }
+    repeats
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::check::standard::Standard;
+    use crate::lab::check::tests::{call, read, record};
+    use crate::lab::check::verdict::decide;
+    use crate::lab::history::instance::InstanceId;
+    use crate::lab::history::traffic::Ending;
+
+    #[test]
+    fn suggested_scenario_for_a_no_leader_finding_lists_all_faults_since_the_last_failover() {
+        let faults = [
+            (Kind::FreezeInstance, "leader", None),
+            (Kind::Reset, "all", None),
+            (Kind::CutOff, "standby", Some(9000)),
+            (Kind::KillInstance, "leader", None),
+        ];
+        let fault = |(id, (kind, aim, duration)): (usize, (Kind, &str, _))| Fault {
+            id,
+            instance: kind.hits_instance().then_some(InstanceId::FIRST),
+            aim: Some(aim.to_owned()),
+            duration,
+            ..Fault::sample(kind, None, 1000 * id as u64, 1000 * id as u64 + 1)
+        };
+        let record = Record {
+            faults: faults.into_iter().enumerate().map(fault).collect(),
+            ..Record::default()
+        };
+        let guess =
+            |rule| since_takeover(&record, &Finding::without_call(rule, "", 3500, String::new()));
+        assert_eq!(
+            guess(Rule::NoLeader).as_deref(),
+            Some("reset,cut-off:standby:9s,kill-instance")
+        );
+        assert_eq!(guess(Rule::Stalled), None);
+    }
+
+    #[test]
+    fn scenario_reduction_finds_the_fewest_faults_that_reproduce_a_failure() {
+        let mut record = record(Kind::Kill);
+        let early = |id: usize, kind| Fault { id, ..Fault::sample(kind, None, 1000, 1001) };
+        record.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);
+        record.faults[2].id = 2;
+        let failed = call(Method::Put, 10_250, 10_251, Ending::Failed);
+        record.calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
+        let verdict = decide(&record, &Standard::default());
+        let words = "drill run --scenario all --reduce --seed=2 -- sh --scenario a;b".split(' ');
+        let words: Vec<String> = words.map(str::to_owned).collect();
+        for (needed, sentence, scenario, runs) in [
+            (&[Kind::Kill][..], "command reproduced", "kill:node1", 1),
+            (&[Kind::Reset], "command reproduced", "reset", 3),
+            (&[Kind::Compact, Kind::Kill], "command reproduced", "compact,kill:node1", 5),
+            (&[Kind::Compact, Kind::Reset], "command reproduced", "compact,reset,kill", 6),
+            (&[Kind::Outage], "None of 6", "kill:node1", 6),
+        ] {
+            let mut count = 0;
+            let repeats = search(&record, &verdict, &words, |tried| {
+                count += 1;
+                let has = |kind: &Kind| tried.steps.iter().any(|step| step.kind == *kind);
+                let rule =
+                    if needed.iter().all(has) { Rule::NeverRecovered } else { Rule::Stalled };
+                Some(vec![(rule, String::new())])
+            });
+            let command =
+                format!("drill run --seed=2 --scenario {scenario} -- sh --scenario 'a;b'");
+            assert!(repeats[0].0.contains(sentence), "{repeats:?}");
+            assert_eq!((&repeats[0].1, count), (&command, runs));
+        }
+        assert!(search(&record, &verdict, &words, |_| None)[0].0.contains("probably"));
+    }
+}

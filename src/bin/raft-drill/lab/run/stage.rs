@@ -1,0 +1,149 @@
+//! The state that all tasks of a lab share.
+
+use crate::lab::faults;
+use crate::lab::faults::{Fault, Hop, Kind};
+use crate::lab::history::Record;
+use crate::lab::history::instance::Ms;
+use crate::lab::report::secrets;
+use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::watch;
+
+/// Output lines longer than this are split.
+const LINE_BYTES_MAX: u64 = 1 << 20;
+/// The maximum number of output lines that the record keeps.
+const LINES_MAX: usize = 200_000;
+const COLUMNS_MAX: usize = 200;
+
+pub struct Stage {
+    began: Instant,
+    /// The number of members.
+    pub size: usize,
+    /// The number of voting members. They have the lowest indexes, and the rest are replicas.
+    pub voters: usize,
+    /// Whether this is `lab run`. It uses longer timeouts, because it runs unattended and possibly
+    /// on a busy CI runner.
+    pub is_scheduled: bool,
+    /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
+    /// empty.
+    pub hosts: Vec<String>,
+    pub active: watch::Sender<Vec<Fault>>,
+    /// Whether the proxy accepts connections for each member.
+    pub listening: watch::Sender<Vec<bool>>,
+    record: Mutex<Record>,
+}
+
+impl Stage {
+    pub fn new(voters: usize, replicas: usize, is_scheduled: bool) -> Self {
+        let size = voters + replicas;
+        let record = Record {
+            began: Some(SystemTime::now()),
+            ids: vec![0; size],
+            lanes: vec![Vec::new(); size],
+            requests: vec![0; size],
+            ..Record::default()
+        };
+        Self {
+            began: Instant::now(),
+            size,
+            voters,
+            is_scheduled,
+            hosts: Vec::new(),
+            active: watch::Sender::new(Vec::new()),
+            listening: watch::Sender::new(vec![false; size]),
+            record: Mutex::new(record),
+        }
+    }
+
+    pub fn now(&self) -> Ms {
+        self.began.elapsed().as_millis() as Ms
+    }
+
+    pub fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().expect("nothing panics with this lock")
+    }
+
+    pub fn is_active(&self, kind: Kind, member: usize) -> bool {
+        self.active.borrow().iter().any(|fault| fault.kind == kind && fault.concerns(member))
+    }
+
+    /// Waits until `holds` is true of the active faults.
+    pub async fn until_faults(&self, holds: impl Fn(&[Fault]) -> bool) {
+        drop(self.active.subscribe().wait_for(|active| holds(active)).await);
+    }
+
+    /// The delay on `hop` for a connection from `process`, or `None` if a fault blocks it.
+    pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
+        let cuts_off = |fault: &Fault| {
+            fault.kind.cuts_off()
+                && process.is_some_and(|at| self.record().processes[at].instance == fault.instance)
+        };
+        faults::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
+    }
+
+    /// Applies `judge` to a copy of the record, as if the run ended now. Runs on a blocking thread,
+    /// so that the proxy is not delayed.
+    pub async fn review<T: Send + 'static>(
+        &self,
+        judge: impl FnOnce(&Record) -> T + Send + 'static,
+    ) -> T {
+        let mut record = self.record().clone();
+        record.close(self.now());
+        let judging = tokio::task::spawn_blocking(move || judge(&record));
+        judging.await.expect("the judge does not panic")
+    }
+
+    /// Records each line of the application's output in `pipe` after `label`, and copies the line
+    /// to `echo`.
+    pub fn read_output(
+        self: &Arc<Self>,
+        pipe: PipeReader,
+        label: String,
+        mut echo: Option<impl Write + Send + 'static>,
+    ) -> JoinHandle<()> {
+        let (stage, mut pipe) = (self.clone(), BufReader::new(pipe));
+        std::thread::spawn(move || {
+            let mut line = Vec::new();
+            while matches!(pipe.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line), Ok(1..))
+            {
+                let text = secrets::redact(&String::from_utf8_lossy(&line));
+                let shown = label.clone() + &printable(&text);
+                let mut record = stage.record();
+                if record.output.len() == LINES_MAX {
+                    record.output.pop_front();
+                }
+                record.output.push_back((stage.now(), shown.into()));
+                drop(record);
+                if let Some(echo) = &mut echo {
+                    echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
+                }
+                line.clear();
+            }
+        })
+    }
+}
+
+/// The beginning of `line`, without secrets, colours and other control characters.
+pub fn printable(line: &str) -> String {
+    let mut parts = line.trim_end().split("\u{1b}[");
+    let first = parts.next();
+    let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
+    let all = first.into_iter().chain(rest).flat_map(str::chars);
+    let plain: String = all.map(|c| if c.is_control() { ' ' } else { c }).collect();
+    secrets::redact(&plain).chars().take(COLUMNS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_is_redacted_before_a_line_is_cut_and_after_its_colours_are_gone() {
+        secrets::add("cut-through-9");
+        let padding = " ".repeat(COLUMNS_MAX - 10);
+        assert_eq!(printable(&format!("{padding}cut-through-9")).trim(), "[redacted]");
+        assert_eq!(printable("cut-\u{1b}[1mthrough-9"), "[redacted]");
+    }
+}
