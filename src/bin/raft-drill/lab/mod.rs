@@ -181,10 +181,10 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
         lab.print_exports();
         output::line(&format!("The lab is ready at {}", lab.url));
         interrupted.await;
-        stage.record().end = stage.now();
+        stage.history().end = stage.now();
         lab.site.testbed.heal();
         lab.site.conclude_writes().await?;
-        let mut record = stage.record().clone();
+        let mut record = stage.history().clone();
         record.close(stage.now());
         Ok::<_, String>(record)
     })?;

@@ -3,7 +3,7 @@
 use super::finding::{Finding, Rule};
 use super::standard::Standard;
 use crate::lab::etcd::rules::fault_at;
-use crate::lab::history::{Course, Record};
+use crate::lab::history::{Course, History};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A group of findings with the same `rule`, `client` and `doubt` fields. The first finding
@@ -49,7 +49,7 @@ impl Charge {
 
 /// The charges for `findings`, which are ordered by time. Failures come before warnings.
 pub fn of(
-    record: &Record,
+    record: &History,
     findings: impl Iterator<Item = Finding>,
     standard: &Standard,
 ) -> Vec<Charge> {
@@ -128,7 +128,7 @@ mod tests {
     /// Each word of `findings` is a rule and the number of its fault, and `?` marks a warning.
     fn shown(findings: &str, options: &str) -> String {
         let fault = |id: usize| Fault::new(id, Kind::Reset, id as u64 * 1000 + 1000, 1);
-        let mut record = Record { faults: (0..3).map(fault).collect(), ..Record::default() };
+        let mut record = History { faults: (0..3).map(fault).collect(), ..History::default() };
         record.course.asks_leads = options.contains("--leads");
         record.course.asks_write = options.contains("--write");
         record.course.asks_read = options.contains("--read");

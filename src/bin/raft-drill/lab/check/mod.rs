@@ -18,7 +18,7 @@ use crate::lab::check::probes::{Downtime, Failover, Inquiry, Takeover, Writes};
 use crate::lab::check::tally::Tally;
 use crate::lab::etcd::rules::leased_keys::LeasedKeys;
 use crate::lab::etcd::rules::{Case, Recovery};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub struct Judgement {
 }
 
 /// Applies all rules to `record`. `limit` is the recovery timeout.
-pub fn judge(record: &Record, limit: Ms) -> Judgement {
+pub fn judge(record: &History, limit: Ms) -> Judgement {
     // Report nothing for an incomplete record: the missing calls could refute any finding.
     if record.blind_spot.is_some() {
         return Judgement::default();

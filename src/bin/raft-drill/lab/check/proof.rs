@@ -3,7 +3,7 @@
 use super::probes::{Failover, Lack, Writes};
 use super::wording::{seconds, thousands};
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::ledger::Audit;
 
 const NO_LEADER_FAULT: &str = "no failover was tested, because no fault deposed the leader: add \
@@ -14,7 +14,7 @@ pub fn tested(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
 }
 
 /// Names the fault of an untested `failover`, and what is lacking.
-pub fn lack(record: &Record, failover: &Failover) -> Option<String> {
+pub fn lack(record: &History, failover: &Failover) -> Option<String> {
     let (number, title) = (failover.fault + 1, record.faults[failover.fault].title());
     Some(format!("at fault {number}, {title}, {}", failover.lack?.describe()))
 }
@@ -22,7 +22,7 @@ pub fn lack(record: &Record, failover: &Failover) -> Option<String> {
 /// Why the failovers do not earn a pass. One tested failover is enough. But a strict run must not
 /// have a leader that may have worked on, or that stayed although its fault awaited a successor.
 pub fn unproved_failover(
-    record: &Record,
+    record: &History,
     failovers: &[Failover],
     is_strict: bool,
 ) -> Option<String> {
@@ -44,7 +44,7 @@ pub fn unproved_failover(
 }
 
 /// Why the writes do not earn a pass.
-pub fn unproved_writes(record: &Record, writes: Writes) -> Option<String> {
+pub fn unproved_writes(record: &History, writes: Writes) -> Option<String> {
     let last_fault = record.faults.last().map_or(0, |fault| fault.from);
     match record.ledger.audits.last().filter(|audit| audit.began >= last_fault) {
         _ if !record.course.asks_write => None,
@@ -56,7 +56,7 @@ pub fn unproved_writes(record: &Record, writes: Writes) -> Option<String> {
 }
 
 /// What the run has proved, or `None` if the lab was to look at neither failovers nor writes.
-pub fn summary(record: &Record, failovers: &[Failover], writes: Writes) -> Option<String> {
+pub fn summary(record: &History, failovers: &[Failover], writes: Writes) -> Option<String> {
     let longest =
         seconds(tested(failovers).map(|failover| failover.took).max().unwrap_or_default());
     let of_failovers = match tested(failovers).count() {

@@ -9,7 +9,7 @@ use crate::lab::etcd::rules::clock::Clock;
 use crate::lab::etcd::rules::leased_keys::{LeasedKeys, NOTICED_WITHIN};
 use crate::lab::etcd::rules::{Case, backoff_end};
 use crate::lab::faults::Fault;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::Change;
 
@@ -22,7 +22,7 @@ const ACTIVE_WITHIN: Ms = 2000;
 const TTL_MAX: Ms = 30_000;
 
 /// Whether waiting longer could change the verdict. `limit` is the recovery timeout.
-pub fn is_pending(record: &Record, limit: Ms) -> bool {
+pub fn is_pending(record: &History, limit: Ms) -> bool {
     let Some(fault) = record.faults.last().filter(|_| record.blind_spot.is_none()) else {
         return false;
     };
@@ -40,7 +40,7 @@ pub fn is_pending(record: &Record, limit: Ms) -> bool {
 
 /// The proved findings about clients that have not recovered from the latest fault (see
 /// `ABSENCES`).
-pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
+pub fn harm(record: &History, limit: Ms) -> Vec<Finding> {
     absences(record, limit)
         .into_iter()
         .filter(|finding| is_fresh(record, finding) && finding.doubt.is_none())
@@ -48,13 +48,13 @@ pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
 }
 
 /// Whether the latest fault has caused `finding`.
-pub fn is_fresh(record: &Record, finding: &Finding) -> bool {
+pub fn is_fresh(record: &History, finding: &Finding) -> bool {
     record.faults.last().is_some_and(|fault| finding.at >= fault.from)
 }
 
 /// The findings about clients that have not recovered within `limit` (see `ABSENCES`). A `limit` of
 /// 0 yields every client that has not recovered yet.
-pub fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
+pub fn absences(record: &History, limit: Ms) -> Vec<Finding> {
     if record.blind_spot.is_some() {
         return Vec::new();
     }

@@ -4,7 +4,7 @@ use super::Judgement;
 use super::finding::{Finding, Rule};
 use super::probes::{Downtime, Failover, Lack};
 use super::wording::seconds;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ impl Standard {
 
     /// `slow-takeover` and `long-downtime`: a figure exceeds the user's limit. Only the time in
     /// which the cluster was available counts, because no application can serve without it.
-    pub fn excesses(&self, record: &Record, judgement: &Judgement) -> Vec<Finding> {
+    pub fn excesses(&self, record: &History, judgement: &Judgement) -> Vec<Finding> {
         let excess = |rule, fault: usize, figure: Ms, max: Option<Ms>| {
             let (subject, option) = match rule {
                 Rule::SlowTakeover => ("The takeover took at least", "--max-takeover-s"),
@@ -56,7 +56,7 @@ impl Standard {
 
     /// Whether a figure kept its limit only because a stall of the cluster is not counted, although
     /// the fault did not touch the cluster. Such a run can neither pass nor fail.
-    pub fn is_blurred(&self, record: &Record, judgement: &Judgement) -> bool {
+    pub fn is_blurred(&self, record: &History, judgement: &Judgement) -> bool {
         let spans = |range: Range<Ms>, max: Option<Ms>| max.is_some_and(|max| range.contains(&max));
         let mut downtimes = record.faults.iter().zip(&judgement.downtimes);
         measured(&judgement.failovers)

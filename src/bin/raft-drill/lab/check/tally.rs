@@ -4,7 +4,7 @@ use super::finding::Rule;
 use crate::lab::etcd::rules::Case;
 use crate::lab::etcd::rules::leased_keys::NOTICED_WITHIN;
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Ms, Roster};
 use crate::lab::history::traffic::{Call, Ending, Method};
 use clap::ValueEnum as _;
@@ -52,7 +52,7 @@ pub struct Tally {
 pub struct Usage(BTreeSet<Rule>);
 
 impl Usage {
-    pub fn of(record: &Record, tally: &Tally) -> Self {
+    pub fn of(record: &History, tally: &Tally) -> Self {
         let (course, any) =
             (&record.course, |is_use: fn(&Call) -> bool| record.calls.iter().any(is_use));
         let is_used = |rule: &Rule| match rule {
@@ -91,7 +91,7 @@ impl Usage {
 
 impl Tally {
     /// The reason why the run did not exercise `rule`, or `None` if it did.
-    pub fn lack(&self, rule: Rule, record: &Record) -> Option<&'static str> {
+    pub fn lack(&self, rule: Rule, record: &History) -> Option<&'static str> {
         let course = &record.course;
         let (cases, lack) = match rule {
             Rule::Stalled | Rule::NeverRecovered => {

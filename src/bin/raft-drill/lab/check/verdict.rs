@@ -8,7 +8,7 @@ use super::tally::Tally;
 use super::wording::quoted;
 use super::{Judgement, charges, judge, proof};
 use crate::lab::etcd::rules::{Recovery, fault_at, is_login, is_starved};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::Call;
 use clap::ValueEnum as _;
@@ -84,7 +84,7 @@ impl Verdict {
     }
 }
 
-pub fn decide(record: &Record, standard: &Standard) -> Verdict {
+pub fn decide(record: &History, standard: &Standard) -> Verdict {
     let mut judgement = judge(record, standard.limit);
     let excesses = standard.excesses(record, &judgement);
     let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
@@ -128,7 +128,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
 /// The outcome and its reason. The lab's own trouble comes first, then what fails the application,
 /// and last what a pass still lacks.
 fn weigh(
-    record: &Record,
+    record: &History,
     standard: &Standard,
     judgement: &Judgement,
     charges: &[Charge],
@@ -181,7 +181,7 @@ fn weigh(
 }
 
 /// The end of the reason, if the closed networks may have kept the containers from starting.
-fn remedy_of_start(record: &Record) -> &'static str {
+fn remedy_of_start(record: &History) -> &'static str {
     let course = &record.course;
     let never_started = record.faults.is_empty() && !course.is_interrupted;
     if course.runs_closed_copy && never_started { CLOSED_COPY } else { "" }
@@ -191,7 +191,7 @@ fn remedy_of_start(record: &Record) -> &'static str {
 /// That is the case if the application crashed or became unready just when `--change-watched`
 /// created its counter key, which the application may be unable to decode. Returns `None` if
 /// another mistake is proved.
-fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
+fn harm_by_counter(record: &History, charges: &[Charge]) -> Option<String> {
     let key = quoted(record.course.invented_key.as_ref()?);
     let is_early = |at: Ms| fault_at(record, at).is_some_and(|fault| fault.id == 0);
     let all = || charges.iter().flat_map(Charge::with_evidence);
@@ -210,7 +210,7 @@ fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
 
 /// Whether the application never got a call through, or crashed, when the proxy had just kept a
 /// connection waiting.
-fn is_harmed_by_hold(record: &Record, limit: Ms) -> bool {
+fn is_harmed_by_hold(record: &History, limit: Ms) -> bool {
     let crash = record.course.crashes.last().filter(|_| record.course.failure.is_some());
     record.holds.iter().any(|hold| {
         record.calls.is_empty()
@@ -219,7 +219,7 @@ fn is_harmed_by_hold(record: &Record, limit: Ms) -> bool {
 }
 
 /// Describes why the schedule was not completed, or returns `None` if it was.
-fn shortfall(record: &Record) -> Option<String> {
+fn shortfall(record: &History) -> Option<String> {
     if let Some(fault) = record.faults.iter().find(|fault| fault.has_failed) {
         return Some(format!("the fault {} {}", fault.title(), fault.note));
     }
@@ -237,7 +237,7 @@ fn shortfall(record: &Record) -> Option<String> {
 }
 
 /// Whether all containers have exited for good.
-fn is_deserted(record: &Record) -> bool {
+fn is_deserted(record: &History) -> bool {
     record.instances.iter().all(|instance| instance.final_exit.is_some())
 }
 
@@ -246,7 +246,7 @@ fn is_deserted(record: &Record) -> bool {
 /// - It received no response or event after the first fault began.
 /// - In the second half of the fault period, it received none and had no open watch. A response
 ///   just before the end counts, because the exit of a short test may take half of that period.
-fn is_idle(record: &Record) -> bool {
+fn is_idle(record: &History) -> bool {
     let begin = record.faults.first().map_or(record.end, |fault| fault.from);
     let middle = begin.midpoint(record.end);
     let answers = record.calls.iter().filter(|call: &&Call| call.is_served() && !is_login(call));
@@ -266,26 +266,26 @@ mod tests {
     use crate::lab::faults::{Fault, Kind};
     use crate::lab::history::traffic::{Ending, Method};
 
-    fn busy() -> Record {
+    fn busy() -> History {
         let mut record = record(Kind::Reset);
         record.course.planned = 1;
         record.calls = (0..60).map(|s| read(s * 1000)).collect();
         record
     }
 
-    fn die(record: &mut Record) {
+    fn die(record: &mut History) {
         record.calls.truncate(10);
         record.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
     }
 
-    fn repeat_events(record: &mut Record) {
+    fn repeat_events(record: &mut History) {
         record.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
         record.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
     }
 
     /// A label, an edit to a passing record, the expected outcomes without and with `--strict`,
     /// and a part of the expected reason.
-    type Row = (&'static str, fn(&mut Record), [Outcome; 2], &'static str);
+    type Row = (&'static str, fn(&mut History), [Outcome; 2], &'static str);
 
     fn check_outcomes(rows: &[Row]) {
         for &(name, change, outcomes, reason) in rows {
@@ -366,8 +366,8 @@ mod tests {
 
     #[test]
     fn closed_copy_that_does_not_start_names_the_option() {
-        let names_option = |change: fn(&mut Record)| {
-            let mut record = Record::default();
+        let names_option = |change: fn(&mut History)| {
+            let mut record = History::default();
             record.course.runs_closed_copy = true;
             change(&mut record);
             decide(&record, &Standard::default()).reason.unwrap().contains("--allow-network")
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn application_is_not_failed_for_a_connection_that_the_proxy_held() {
-        fn crash_after_hold(record: &mut Record, at: Ms) {
+        fn crash_after_hold(record: &mut History, at: Ms) {
             record.add_hold(1000..3800);
             record.course.crashes = vec![at];
             record.course.failure = Some("exit".into());
@@ -461,7 +461,7 @@ mod tests {
 
     #[test]
     fn verdict_says_that_the_run_was_too_short_when_a_client_had_no_time_to_recover() {
-        let mut record = Record { end: 14_000, ..busy() };
+        let mut record = History { end: 14_000, ..busy() };
         die(&mut record);
         assert_eq!(decide(&record, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
     }
@@ -482,7 +482,7 @@ mod tests {
 
     #[test]
     fn verdict_lists_a_rule_as_untested_when_no_client_traffic_exercised_it() {
-        let tested = |record: &Record| {
+        let tested = |record: &History| {
             let verdict = decide(record, &Standard::default());
             let rules = Rule::value_variants().iter().copied();
             rules.filter(|rule| !verdict.untested.contains_key(rule)).collect::<Vec<_>>()

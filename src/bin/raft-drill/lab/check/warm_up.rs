@@ -5,7 +5,7 @@ use crate::lab::etcd::rules::key_pattern;
 use crate::lab::etcd::rules::work::BUSY_TIMES;
 use crate::lab::history::instance::{Answer, Answers, Instance, InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The application's traffic counts as steady once no new watch or key pattern has appeared for
@@ -38,7 +38,7 @@ pub enum Awaited {
 
 impl Awaited {
     /// The text that completes the message "The faults wait for ...".
-    pub fn describe(self, record: &Record) -> String {
+    pub fn describe(self, record: &History) -> String {
         let latest = |of: fn(&Instance) -> &Answers| {
             let answer = |(id, instance)| {
                 format!(
@@ -86,7 +86,7 @@ impl Awaited {
 
 /// The condition that the first fault still waits for. `None` once the application is up or a fault
 /// has begun.
-pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
+pub fn awaited(record: &History, now: Ms) -> Option<Awaited> {
     let course = &record.course;
     let first_ready =
         record.instances.iter().filter_map(|instance| instance.ready.first_yes(0)).min();
@@ -126,7 +126,7 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
 }
 
 /// When the application had started, and each of its probes had first succeeded.
-fn up_since(record: &Record) -> Ms {
+fn up_since(record: &History) -> Ms {
     let of_instances = record.instances.iter().flat_map(|instance| {
         [instance.lives.first().map(|life| life.began), instance.ready.first_yes(0)]
     });
@@ -135,7 +135,7 @@ fn up_since(record: &Record) -> Ms {
     of_instances.chain([led, acknowledged]).flatten().max().unwrap_or_default()
 }
 
-fn is_steady(record: &Record, now: Ms) -> bool {
+fn is_steady(record: &History, now: Ms) -> bool {
     let clients: Vec<&Process> = record.clients.values().map(|at| &record.processes[*at]).collect();
     let first = clients.iter().map(|process| process.began).min().unwrap_or_default();
     let last_instance =
@@ -161,7 +161,7 @@ fn is_steady(record: &Record, now: Ms) -> bool {
 
 /// Whether the application's traffic is still ramping up. Either a watch of new keys has just
 /// begun, or a recently written key pattern has too few writes yet to count as regular.
-fn is_growing(record: &Record, now: Ms) -> bool {
+fn is_growing(record: &History, now: Ms) -> bool {
     let watches = || record.watches.iter().chain(record.open_watches.values());
     let old: BTreeSet<_> =
         watches().filter(|watch| watch.requested + QUIET <= now).map(|watch| &watch.keys).collect();

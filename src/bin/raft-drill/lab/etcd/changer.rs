@@ -7,7 +7,7 @@
 //! rewritten.
 
 use crate::lab::faults::testbed::Testbed;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::traffic::{Keys, directory};
 use crate::shared::grpc;
 use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -44,14 +44,14 @@ struct Store {
 
 pub async fn run(testbed: &Testbed) -> ! {
     let (mut store, mut last, mut count) = (Store::default(), None::<Keys>, 0_u64);
-    while testbed.stage.record().faults.is_empty() {
+    while testbed.stage.history().faults.is_empty() {
         tokio::time::sleep(INTERVAL).await;
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
         count += 1;
         let changes: Vec<Change> = {
-            let record = &mut *testbed.stage.record();
+            let record = &mut *testbed.stage.history();
             store.follow(record);
             let rest = record.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
             let turn: Vec<&Keys> = rest.take(CHANGES_AT_ONCE).collect();
@@ -72,7 +72,7 @@ pub async fn run(testbed: &Testbed) -> ! {
 }
 
 impl Store {
-    fn follow(&mut self, record: &Record) {
+    fn follow(&mut self, record: &History) {
         for change in &record.changes[self.changes_seen..] {
             if change.is_delete {
                 self.existing.remove(&change.key);
@@ -93,7 +93,7 @@ impl Store {
     /// Finds a key in `keys` that is safe to rewrite. Lock keys and conditionally written keys are
     /// unsafe, because the application compares their revisions. The exception is an unleased key
     /// with a single conditional write, which only created the key.
-    fn rewritable(&self, keys: &Keys, record: &Record) -> Option<&Vec<u8>> {
+    fn rewritable(&self, keys: &Keys, record: &History) -> Option<&Vec<u8>> {
         let mut existing =
             self.existing.range(keys.key.clone()..).take_while(|key| keys.contains(key));
         existing.find(|key| {
@@ -104,7 +104,7 @@ impl Store {
         })
     }
 
-    fn changes(&mut self, turn: &[&Keys], record: &Record) -> Vec<Change> {
+    fn changes(&mut self, turn: &[&Keys], record: &History) -> Vec<Change> {
         let may_create = record.watched.iter().all(|keys| self.rewritable(keys, record).is_none());
         let mut change = |keys: &&Keys| {
             let is_single = keys.end.is_empty();
@@ -167,7 +167,7 @@ mod tests {
         };
         let set = |keys: &str| keys.split(' ').map(Vec::from).collect::<BTreeSet<_>>();
         let watched = watched.iter().map(keys).collect();
-        let record = Record { queues: set("lock/"), watched, ..Record::default() };
+        let record = History { queues: set("lock/"), watched, ..History::default() };
         let mut store = Store {
             existing: set("routes/a services/a lock/7 leader jobs/a jobs/b"),
             ever_leased: set("services/a lock/7 leader old-leader"),

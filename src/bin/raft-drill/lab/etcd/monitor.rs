@@ -3,7 +3,7 @@
 use super::wire::LOGIN;
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::history::traffic::Change;
-use crate::lab::history::{Election, Record, Role};
+use crate::lab::history::{Election, History, Role};
 use crate::lab::instances::procfs;
 use crate::lab::run::stage::Stage;
 use crate::shared::cluster::processes::member_name;
@@ -47,7 +47,7 @@ pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
 async fn follow_processes(stage: Arc<Stage>) {
     loop {
         sleep(LEASES_INTERVAL).await;
-        let (now, record) = (stage.now(), &mut *stage.record());
+        let (now, record) = (stage.now(), &mut *stage.history());
         let mut present = BTreeSet::new();
         for process in record.processes.iter_mut().filter(|process| process.ended.is_none()) {
             process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
@@ -69,13 +69,13 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
         let deadline = if stage.is_scheduled { BUSY_DEADLINE } else { DEADLINE / 2 };
         let status = status(&link, deadline).await;
         if let Some(head) = status.as_ref().and_then(|status| status.header) {
-            stage.record().ids[member] = head.member_id;
+            stage.history().ids[member] = head.member_id;
         }
         let view = status.map(|status| (status.leader, status.raft_term));
         {
             let mut views = views.lock().expect("nothing panics with this lock");
             views[member] = view;
-            note_role(&mut stage.record(), &views, stage.voters, member, asked);
+            note_role(&mut stage.history(), &views, stage.voters, member, asked);
         }
         // Poll less often in `lab run`: only the interactive page shows elections in detail.
         let interval = if stage.is_scheduled { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
@@ -84,7 +84,7 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
 }
 
 fn note_role(
-    record: &mut Record,
+    record: &mut History,
     views: &[Option<(u64, u64)>],
     voters: usize,
     member: usize,
@@ -130,14 +130,14 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut previous = None;
     loop {
         sleep(PROBE_INTERVAL).await;
-        let Some(leader) = stage.record().leader else { continue };
+        let Some(leader) = stage.history().leader else { continue };
         let term = read(&links[leader], DEADLINE)
             .await
             .ok()
             .and_then(|answer| answer.header)
             .map(|head| head.raft_term);
         let is_same_term = std::mem::replace(&mut previous, term) == term;
-        let (now, mut record) = (stage.now(), stage.record());
+        let (now, mut record) = (stage.now(), stage.history());
         match record.serving.last_mut() {
             _ if term.is_none() => {}
             Some(last) if is_same_term && now - last.end <= PROBE_GAP_MAX => last.end = now,
@@ -149,12 +149,12 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
 async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     loop {
         sleep(LEASES_INTERVAL).await;
-        let Some(leader) = stage.record().leader else { continue };
+        let Some(leader) = stage.history().leader else { continue };
         let list = links[leader].unary(grpc::LEASE_LEASES, &LeaseLeasesRequest {}, DEADLINE).await;
         let Ok(LeaseLeasesResponse { leases, .. }) = list else { continue };
         let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
         let now = stage.now();
-        let record = &mut *stage.record();
+        let record = &mut *stage.history();
         let ended: Vec<i64> = record.leases.difference(&leases).copied().collect();
         for id in ended {
             record.ttls_s.remove(&id);
@@ -176,9 +176,9 @@ async fn follow_changes(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut next = 1;
     loop {
         sleep(STATUS_INTERVAL).await;
-        let Some(leader) = stage.record().leader else { continue };
+        let Some(leader) = stage.history().leader else { continue };
         let deposed = async {
-            while stage.record().leader == Some(leader) {
+            while stage.history().leader == Some(leader) {
                 sleep(STATUS_INTERVAL).await;
             }
         };
@@ -205,7 +205,7 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
             *next = response.compact_revision;
             return None;
         }
-        let mut record = stage.record();
+        let mut record = stage.history();
         if response.canceled {
             if !record.course.needs_login {
                 record.go_blind(LOGIN);

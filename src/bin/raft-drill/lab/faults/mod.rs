@@ -256,7 +256,7 @@ fn name_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, 
 /// A fault that has begun.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// The fault's index in `Record::faults`.
+    /// The fault's index in `History::faults`.
     pub id: usize,
     pub kind: Kind,
     /// The index of the target member. `None` if the fault targets all members or an instance.

@@ -4,7 +4,7 @@
 use super::{Fault, Kind};
 use crate::lab::check::warm_up;
 use crate::lab::check::warm_up::Awaited;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Answer, InstanceId, Ms, Roster};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub struct Watcher {
 impl Watcher {
     /// Returns the fault that an instance has just suffered, if that instance led until then.
     /// `limit` is the recovery timeout.
-    pub fn look(&mut self, record: &mut Record, now: Ms, limit: Ms) -> Option<Fault> {
+    pub fn look(&mut self, record: &mut History, now: Ms, limit: Ms) -> Option<Fault> {
         if !record.needs_failover() || record.end != 0 {
             return None;
         }
@@ -65,7 +65,7 @@ impl Watcher {
 }
 
 /// The latest moment since `since` at which the instance led, unless a fault explains its end.
-fn last_led(record: &Record, id: InstanceId, since: Ms) -> Option<Ms> {
+fn last_led(record: &History, id: InstanceId, since: Ms) -> Option<Ms> {
     let instance = &record.instances[id.index()];
     let led = if record.course.asks_leads {
         instance.leads.periods.iter().rfind(|period| period.answer == Answer::Yes)?.last.end
@@ -86,7 +86,7 @@ fn last_led(record: &Record, id: InstanceId, since: Ms) -> Option<Ms> {
 /// Ends the life of an instance on another host, if it has vanished since it `led`. The lab sees no
 /// process there, but a live instance would campaign again. The probe of a stopped container may
 /// hang, so its last yes counts only until another instance leads.
-fn note_vanishing(record: &mut Record, id: InstanceId, led: Ms, now: Ms) {
+fn note_vanishing(record: &mut History, id: InstanceId, led: Ms, now: Ms) {
     let mut processes = record.processes.iter().filter(|process| process.instance == Some(id));
     let is_unconnected = processes.all(|process| {
         process.pid.is_none() && process.connections.iter().all(|count| *count == 0)
@@ -101,7 +101,7 @@ fn note_vanishing(record: &mut Record, id: InstanceId, led: Ms, now: Ms) {
 }
 
 /// Whether the instance that `led` is dead, or has stopped leading long after any other fault.
-fn is_lost(record: &Record, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bool {
+fn is_lost(record: &History, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bool {
     let is_calm = record.faults.iter().all(|fault| fault.ended && fault.to + limit + ABSENCE < led);
     // A slow probe is no loss, unless another instance leads meanwhile.
     let is_absent = led + ABSENCE < now && record.leaders(now) != [id];
@@ -117,10 +117,10 @@ mod tests {
     use crate::lab::history::traffic::Call;
 
     /// Two local instances. The first has led until 30 s, and then gives this `answer`.
-    fn record(answer: Answer) -> Record {
+    fn record(answer: Answer) -> History {
         let lives = vec![Life { began: 0, served: Some(1), ended: None }];
         let instances = vec![Instance { lives, ..Instance::default() }; 2];
-        let mut record = Record { instances, roster: Roster::Declared, ..Record::default() };
+        let mut record = History { instances, roster: Roster::Declared, ..History::default() };
         record.course.asks_leads = true;
         record.instances[0].leads.add(29_999..30_000, Yes, String::new());
         if answer != Yes {
@@ -132,17 +132,17 @@ mod tests {
         record
     }
 
-    fn kill(record: &mut Record) {
+    fn kill(record: &mut History) {
         record.instances[0].end_life(30_100);
     }
 
-    fn add_fault(record: &mut Record, kind: Kind, to: Ms) {
+    fn add_fault(record: &mut History, kind: Kind, to: Ms) {
         let instance = kind.hits_instance().then_some(InstanceId::FIRST);
         record.faults.push(Fault { instance, ..Fault::sample(kind, None, 10_000, to) });
     }
 
     /// The second at which the watcher reports the first instance.
-    fn noticed(record: &mut Record) -> Option<Ms> {
+    fn noticed(record: &mut History) -> Option<Ms> {
         let mut watcher = Watcher { up_since: Some(0) };
         (31..60).find(|second| {
             let fault = watcher.look(record, second * 1000, 11_000);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn loss_of_the_leader_is_an_outside_fault_unless_the_lab_caused_it() {
-        type Row = (&'static str, Answer, fn(&mut Record), Option<Ms>);
+        type Row = (&'static str, Answer, fn(&mut History), Option<Ms>);
         let rows: [Row; 11] = [
             ("it is killed", Silence, kill, Some(31)),
             ("it steps down", No, |_| {}, Some(34)),

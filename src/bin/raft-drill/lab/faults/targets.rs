@@ -3,7 +3,7 @@
 use super::{Fault, Kind};
 use crate::lab::check::probes;
 use crate::lab::etcd::rules::{LockQueue, lock_queue};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Launch, Ms, Roster};
 use crate::lab::instances::procfs;
 use crate::lab::instances::procfs::Status;
@@ -39,10 +39,10 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
 /// next acknowledgement, because a fault then meets a write that is not yet safe.
 pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
     let queue = stage.review(move |record| lock_queue(record, limit)).await;
-    let id = choose(&stage.record(), target, &queue, stage.now(), stage.is_scheduled)?;
+    let id = choose(&stage.history(), target, &queue, stage.now(), stage.is_scheduled)?;
     let began = stage.now();
     let is_awaited = || {
-        let ledger = &stage.record().ledger;
+        let ledger = &stage.history().ledger;
         ledger.acknowledgers(stage.now()).contains(&id)
             && ledger.acknowledgements(began).all(|(_, other)| other != id)
     };
@@ -54,7 +54,7 @@ pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceI
 
 /// The instance that leads. The holder of a lock decides if the application does not say, or if
 /// several instances acknowledge writes.
-fn leader(record: &Record, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
+fn leader(record: &History, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
     let leaders = record.leaders(now);
     let is_decisive = |holder: &InstanceId| {
         !record.course.asks_leads && (!record.course.asks_write || leaders.contains(holder))
@@ -65,7 +65,7 @@ fn leader(record: &Record, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
 /// Resolves `target` to a running instance. If no leader is known and `may_guess` is set, the first
 /// running instance counts as the leader, so that a scheduled run can continue.
 fn choose(
-    record: &Record,
+    record: &History,
     target: &str,
     queue: &LockQueue,
     now: Ms,
@@ -100,7 +100,7 @@ fn choose(
 }
 
 /// The member at which the application's leader has last renewed a lease.
-pub fn member_of_leader(record: &Record, now: Ms) -> Option<usize> {
+pub fn member_of_leader(record: &History, now: Ms) -> Option<usize> {
     let leader = *record.leaders(now).first()?;
     let mut renewals = record.calls.iter().rev().filter(|call| call.ttl_s > 0);
     Some(renewals.find(|call| record.instance_of(&call.client) == Some(leader))?.member)
@@ -129,7 +129,7 @@ impl<'s> Strike<'s> {
     ///
     /// `expiring` are the leases of all clients that could expire during `fault`.
     pub fn begin(stage: &'s Stage, fault: &Fault, expiring: &BTreeSet<i64>) -> Option<Self> {
-        let (id, record) = (fault.instance?, stage.record());
+        let (id, record) = (fault.instance?, stage.history());
         let calls = record.calls.iter().filter(|call| expiring.contains(&call.lease));
         let calls = calls.filter(|call| record.instance_of(&call.client) == Some(id));
         let leases = calls.map(|call| call.lease).collect();
@@ -155,12 +155,12 @@ impl<'s> Strike<'s> {
         };
         match (fault.kind, launch) {
             (Kind::KillInstance | Kind::ColdStart, Some(launch)) => {
-                stage.record().instances[id.index()].end_life(stage.now());
+                stage.history().instances[id.index()].end_life(stage.now());
                 procfs::kill_descendants(&launch);
             }
             (Kind::FreezeInstance, Some(launch)) => {
                 strike.freeze(&launch, &callers);
-                stage.record().faults[fault.id].has_survivors = !strike.survivors.is_empty();
+                stage.history().faults[fault.id].has_survivors = !strike.survivors.is_empty();
             }
             _ => {}
         }
@@ -187,11 +187,11 @@ impl<'s> Strike<'s> {
     /// that the allowance for a takeover has passed.
     pub async fn reach_goal(&self, limit: Ms) {
         let (stage, began) = (self.stage, self.began);
-        let allowance = probes::allowance(&stage.record(), limit);
+        let allowance = probes::allowance(&stage.history(), limit);
         let mut stepped_down = None;
         loop {
             sleep(POLL_INTERVAL).await;
-            let (now, record) = (stage.now(), stage.record());
+            let (now, record) = (stage.now(), stage.history());
             if !record.leaders(now).contains(&self.id) {
                 stepped_down.get_or_insert(now);
             }
@@ -209,7 +209,7 @@ impl<'s> Strike<'s> {
             }
         }
         let is_dead_and_replaced = {
-            let record = stage.record();
+            let record = stage.history();
             self.has_vacated(&record) && self.has_successor(&record, stage.now())
         };
         let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
@@ -218,7 +218,7 @@ impl<'s> Strike<'s> {
 
     /// Whether another instance leads. An acknowledgement counts only for a write that was sent
     /// during the fault, because a standby may have forwarded the earlier ones.
-    fn has_successor(&self, record: &Record, now: Ms) -> bool {
+    fn has_successor(&self, record: &History, now: Ms) -> bool {
         let mut sent = record.ledger.sent_since(self.began).iter();
         record.leaders(now).iter().any(|id| *id != self.id)
             && (record.course.asks_leads
@@ -226,14 +226,14 @@ impl<'s> Strike<'s> {
     }
 
     /// Whether the instance is dead, and any other leader must therefore be its successor.
-    fn has_vacated(&self, record: &Record) -> bool {
+    fn has_vacated(&self, record: &History) -> bool {
         !self.is_shared && !record.instances[self.id.index()].is_running()
     }
 
     /// Whether another instance has become the leader, and the faulty instance is dead or has lost
     /// a lease (if it had any). A new leader alone is not enough, because a lock may change hands
     /// just as the fault begins.
-    fn is_replaced(&self, record: &Record, now: Ms) -> bool {
+    fn is_replaced(&self, record: &History, now: Ms) -> bool {
         let has_ended = |lease| !record.ttls_s.contains_key(lease);
         self.awaits_successor
             && self.has_successor(record, now)
@@ -264,10 +264,10 @@ mod tests {
 
     #[test]
     fn fault_target_resolves_to_the_leader_a_standby_or_a_numbered_instance() {
-        let mut record = Record { instances: vec![Instance::default(); 3], ..Record::default() };
+        let mut record = History { instances: vec![Instance::default(); 3], ..History::default() };
         record.instances[..2].iter_mut().for_each(|instance| instance.begin_life(0));
         let second = Some(InstanceId::from_index(1));
-        let chosen = |record: &Record, holder, may_guess| {
+        let chosen = |record: &History, holder, may_guess| {
             let queue = LockQueue { holder, waiters: Vec::new() };
             ["leader", "standby", "2", "3", "node1"].map(|target| {
                 choose(record, target, &queue, 0, may_guess)
@@ -287,14 +287,14 @@ mod tests {
     #[test]
     fn without_leads_the_leader_is_the_instance_that_acknowledges() {
         let [first, second] = [0, 1].map(InstanceId::from_index);
-        let mut record = Record { instances: vec![Instance::default(); 2], ..Record::default() };
+        let mut record = History { instances: vec![Instance::default(); 2], ..History::default() };
         record.instances.iter_mut().for_each(|instance| instance.begin_life(0));
         record.course.asks_write = true;
         for (id, at) in [(first, 1000), (second, 2000)] {
             let index = record.ledger.send(id, at);
             record.ledger.entries[index].reply = Reply::Acknowledged(at);
         }
-        let chosen = |record: &Record, holder, now| {
+        let chosen = |record: &History, holder, now| {
             leader(record, &LockQueue { holder, waiters: Vec::new() }, now)
         };
         assert_eq!(chosen(&record, Some(first), 3500), Some(second));
@@ -314,21 +314,21 @@ mod tests {
         leading.begin_life(0);
         leading.leads.add(0..1, Answer::Yes, String::new());
         let (live, ended) = (5, 6);
-        stage.record().instances = vec![leading; 2];
-        stage.record().ttls_s.insert(live, 10);
-        stage.record().course.asks_leads = true;
+        stage.history().instances = vec![leading; 2];
+        stage.history().ttls_s.insert(live, 10);
+        stage.history().course.asks_leads = true;
         let instance = Some(InstanceId::FIRST);
         let fault = Fault { instance, ..Fault::sample(Kind::CutOff, None, 0, 1) };
         let mut strike = Strike::begin(&stage, &fault, &BTreeSet::new()).unwrap();
         for (leases, is_replaced) in [(&[live][..], false), (&[live, ended], true), (&[], true)] {
             strike.leases = leases.iter().copied().collect();
-            assert_eq!(strike.is_replaced(&stage.record(), 0), is_replaced, "{leases:?}");
+            assert_eq!(strike.is_replaced(&stage.history(), 0), is_replaced, "{leases:?}");
         }
     }
 
     #[test]
     fn standby_target_resolves_to_the_first_running_instance_that_waits_for_the_lock() {
-        let mut record = Record { instances: vec![Instance::default(); 4], ..Record::default() };
+        let mut record = History { instances: vec![Instance::default(); 4], ..History::default() };
         record.instances[..3].iter_mut().for_each(|instance| instance.begin_life(0));
         let [leader, second, third, dead] = [0, 1, 2, 3].map(InstanceId::from_index);
         for (waiters, standby) in [

@@ -9,7 +9,7 @@ use crate::lab::etcd::monitor::BUSY_DEADLINE;
 use crate::lab::etcd::rules::lock_keys;
 use crate::lab::etcd::wire::LOGIN;
 use crate::lab::etcd::{login, monitor};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::Call;
 use crate::lab::instances::compose::Containers;
@@ -104,7 +104,7 @@ impl Testbed {
             return Some("only a container can be isolated: use `lab run --compose`");
         }
         if kind.hits_instance() {
-            return targets::obstacle(kind, self.stage.record().roster);
+            return targets::obstacle(kind, self.stage.history().roster);
         }
         (kind.ends_tokens() && self.passwords.is_none())
             .then_some("faults that invalidate tokens need --login")
@@ -126,7 +126,7 @@ impl Testbed {
 
     async fn is_settled(&self) -> bool {
         let followed = join_all(self.links.iter().map(|link| self.followed(link))).await;
-        let record = self.stage.record();
+        let record = self.stage.history();
         record.leader.is_some_and(|at| followed.iter().all(|id| *id == Some(record.ids[at])))
     }
 
@@ -134,7 +134,7 @@ impl Testbed {
     pub async fn settle(&self) -> Result<(), String> {
         let settled = async {
             while !self.is_settled().await {
-                if self.stage.record().blind_spot == Some(LOGIN) {
+                if self.stage.history().blind_spot == Some(LOGIN) {
                     return Err(LOGIN.to_owned());
                 }
                 sleep(POLL_INTERVAL).await;
@@ -155,7 +155,7 @@ impl Testbed {
     async fn leader(&self) -> Result<usize, String> {
         let known = async {
             loop {
-                let leader = self.stage.record().leader;
+                let leader = self.stage.history().leader;
                 match leader.filter(|leader| self.stage.listening.borrow()[*leader]) {
                     Some(leader) => return leader,
                     None => sleep(POLL_INTERVAL).await,
@@ -172,7 +172,7 @@ impl Testbed {
         let most =
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
         let (busiest, watched, pinned) = {
-            let record = self.stage.record();
+            let record = self.stage.history();
             let mut watches = vec![0; self.stage.size];
             for watch in record.open_watches.values().filter(|watch| watch.created.is_some()) {
                 watches[watch.member] += 1;
@@ -244,7 +244,7 @@ impl Testbed {
             occupies(kind) && occupies(other.kind) && (is_shared || both_lose_disks)
                 || instance.is_some() && other.instance == instance
         };
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         if let Some(other) = record.faults.iter().filter(|other| !other.ended).find(clashes) {
             return Err(format!(
                 "the new fault conflicts with an active one: wait for the end of `{}`, or heal it",
@@ -293,7 +293,7 @@ impl Testbed {
         let mut watcher = outside::Watcher::default();
         loop {
             sleep(outside::INTERVAL).await;
-            let mut record = self.stage.record();
+            let mut record = self.stage.history();
             if let Some(fault) = watcher.look(&mut record, self.stage.now(), self.limit) {
                 record.faults.push(fault.clone());
                 drop(record);
@@ -338,7 +338,7 @@ impl Testbed {
         let outcome = self.finish(&fault, &leases).await.map(|note| note + &of_strike);
         let outcome = beginning.and(outcome);
         self.stage.active.send_modify(|active| active.retain(|other| other.id != fault.id));
-        let recorded = &mut self.stage.record().faults[fault.id];
+        let recorded = &mut self.stage.history().faults[fault.id];
         recorded.to = self.stage.now();
         recorded.ended = true;
         recorded.has_failed = outcome.is_err();
@@ -368,7 +368,7 @@ impl Testbed {
             (Kind::TransferLeadership, Some(member), _) => {
                 let is_leader = self.leader().await? == member;
                 let transferee = (member + usize::from(is_leader)) % self.stage.voters;
-                let request = MoveLeaderRequest { target_id: self.stage.record().ids[transferee] };
+                let request = MoveLeaderRequest { target_id: self.stage.history().ids[transferee] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
             (Kind::DeleteKey, ..) => self.delete_keys(fault).await?,
@@ -391,7 +391,7 @@ impl Testbed {
             self.ask(grpc::DELETE_RANGE, &delete).await?;
         }
         let names: Vec<String> = keys.iter().map(|key| quoted(key)).collect();
-        self.stage.record().faults[fault.id].note = if keys.is_empty() {
+        self.stage.history().faults[fault.id].note = if keys.is_empty() {
             "the instance had no lock with a lease".to_owned()
         } else {
             format!("deleted: {}", names.join(", "))
@@ -425,7 +425,7 @@ impl Testbed {
     /// The clients' leases that would expire during `fault` if they were not renewed.
     fn expiring_leases(&self, fault: &Fault) -> BTreeSet<i64> {
         let duration_s = ((fault.to - fault.from) / 1000).cast_signed();
-        let record = self.stage.record();
+        let record = self.stage.history();
         record.ttls_s.iter().filter(|(_, ttl_s)| **ttl_s < duration_s).map(|(id, _)| *id).collect()
     }
 
@@ -433,7 +433,7 @@ impl Testbed {
     async fn await_expiry(&self, leases: &BTreeSet<i64>) {
         // Give the monitor time to see the newest lease.
         sleep(Duration::from_millis(500)).await;
-        while !self.stage.record().leases.is_disjoint(leases) {
+        while !self.stage.history().leases.is_disjoint(leases) {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -449,18 +449,18 @@ impl Testbed {
         }
         match fault.kind {
             Kind::Compact => self.compact().await,
-            Kind::DeleteKey => Ok(self.stage.record().faults[fault.id].note.clone()),
+            Kind::DeleteKey => Ok(self.stage.history().faults[fault.id].note.clone()),
             Kind::LoseReply => {
-                let lost = std::mem::take(&mut self.stage.record().lost_replies);
+                let lost = std::mem::take(&mut self.stage.history().lost_replies);
                 Ok(format!("replies lost: {}", lost.len()))
             }
             Kind::LoseRequest => {
-                let record = self.stage.record();
+                let record = self.stage.history();
                 let lost = record.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
                 Ok(format!("requests lost: {lost}"))
             }
             Kind::WithholdKeepAlives => {
-                let record = self.stage.record();
+                let record = self.stage.history();
                 let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));
                 Ok(format!("leases starved: {}", ended.count()))
             }
@@ -503,7 +503,7 @@ impl Testbed {
 }
 
 /// Counts, per member, the recent calls from clients that have only ever used that member.
-fn pinned_calls(record: &Record, now: Ms) -> Vec<u64> {
+fn pinned_calls(record: &History, now: Ms) -> Vec<u64> {
     let mut clients: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in record.calls.iter().filter(|call| call.is_unary()) {
         clients.entry(&call.client).or_default().push(call);
@@ -538,7 +538,7 @@ mod tests {
             [2, 2],
             RECENT,
         ));
-        let record = Record { calls: all.collect(), requests: vec![0; 3], ..Record::default() };
+        let record = History { calls: all.collect(), requests: vec![0; 3], ..History::default() };
         assert_eq!(pinned_calls(&record, RECENT), [0, 0, 10]);
     }
 }

@@ -35,7 +35,7 @@ const HOLD_MAX: Ms = 500;
 pub const LAB: &str = "the lab";
 
 #[derive(Clone, Default)]
-pub struct Record {
+pub struct History {
     /// The wall-clock time at which the lab started. All `Ms` times are relative to it.
     pub began: Option<SystemTime>,
     /// All faults, ordered by start time. A fault's id is its index.
@@ -166,7 +166,7 @@ pub struct Process {
     pub connections_peak: u32,
 }
 
-impl Record {
+impl History {
     /// Adds `bytes` to the record's size, and returns whether the item still fits under the limit.
     pub fn admits(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
@@ -436,7 +436,7 @@ mod tests {
     fn lab_assigns_a_free_instance_number_to_a_client_that_declares_none() {
         let numbers = |roster, declared: usize| {
             let instances = vec![Instance::default(); declared];
-            let mut record = Record { roster, instances, ..Record::default() };
+            let mut record = History { roster, instances, ..History::default() };
             let clients =
                 [(Some(7), Some("2")), (Some(8), None), (None, None), (Some(9), Some("5"))];
             clients.map(|(pid, named)| {
@@ -464,7 +464,7 @@ mod tests {
             let fault = Fault { instance: Some(id), ..Fault::sample(kind, None, 10_000, 20_000) };
             let lives = vec![Life { began, served, ended: Some(exited) }];
             let instances = vec![Instance { lives, ..Instance::default() }];
-            let record = Record { faults: vec![fault], instances, ..Record::default() };
+            let record = History { faults: vec![fault], instances, ..History::default() };
             assert_eq!(
                 record.is_exit_caused_by_lab(id, began, exited, 11_000),
                 is_excused,
@@ -476,8 +476,8 @@ mod tests {
     #[test]
     fn successful_readiness_probe_counts_as_downtime_when_it_is_unusually_slow() {
         let downtime = |usual: Ms, question| {
-            let mut record = Record { instances: vec![Instance::default()], ..Record::default() };
-            let ask = |record: &mut Record, time| {
+            let mut record = History { instances: vec![Instance::default()], ..History::default() };
+            let ask = |record: &mut History, time| {
                 record.add_answer(InstanceId::FIRST, question, time, Answer::Yes, String::new());
             };
             ask(&mut record, 0..20_000);
@@ -493,7 +493,7 @@ mod tests {
 
     #[test]
     fn cluster_counts_as_unavailable_while_the_proxy_holds_a_connection_for_long() {
-        let mut record = Record { serving: vec![0..4000, 5000..9000], ..Record::default() };
+        let mut record = History { serving: vec![0..4000, 5000..9000], ..History::default() };
         record.add_hold(1000..1500);
         record.add_hold(6000..8800);
         record.close(9000);
@@ -502,7 +502,7 @@ mod tests {
 
     #[test]
     fn lab_stops_recording_calls_when_its_recording_reaches_the_memory_limit() {
-        let mut record = Record { bytes: BYTES_MAX - 1000, ..Record::default() };
+        let mut record = History { bytes: BYTES_MAX - 1000, ..History::default() };
         record.add_call(Call::default());
         assert_eq!((record.calls.len(), record.blind_spot), (1, None));
         record.add_call(Call { key: vec![0; 1000], ..Call::default() });

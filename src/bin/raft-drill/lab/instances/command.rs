@@ -70,7 +70,7 @@ impl Launcher {
         let mut application = self.spawn(&mut command)?;
         if let Some(id) = instance {
             let launch = Launch { group: application.group(), token };
-            let recorded = &mut self.stage.record().instances[id.index()];
+            let recorded = &mut self.stage.history().instances[id.index()];
             recorded.begin_life(self.stage.now());
             recorded.launch = Some(launch.clone());
             application.role = Role::Instance(id, launch);
@@ -156,7 +156,7 @@ impl Launcher {
         let mut shell = self.spawn(&mut command)?;
         // The command owns this process's ends of the pipes, which would keep them open.
         drop(command);
-        self.stage.record().probes.insert(shell.group());
+        self.stage.history().probes.insert(shell.group());
         shell.role = Role::Probe;
         shell.exited().await;
         shell.end().await.ok_or_else(|| "could not get the script's exit status".to_owned())
@@ -229,7 +229,7 @@ impl Application {
 
     fn end_life(&self) {
         if let Role::Instance(id, _) = &self.role {
-            self.stage.record().instances[id.index()].end_life(self.stage.now());
+            self.stage.history().instances[id.index()].end_life(self.stage.now());
         }
     }
 
@@ -264,9 +264,9 @@ impl Application {
         match std::mem::replace(&mut self.role, Role::Other) {
             Role::Instance(id, launch) => {
                 procfs::kill_descendants(&launch);
-                self.stage.record().instances[id.index()].launch = None;
+                self.stage.history().instances[id.index()].launch = None;
             }
-            Role::Probe => drop(self.stage.record().probes.remove(&self.group())),
+            Role::Probe => drop(self.stage.history().probes.remove(&self.group())),
             Role::Other => {}
         }
     }
@@ -305,12 +305,12 @@ mod tests {
         let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM
             echo "up $SECRET"; while :; do sleep 0.05; done) 2>/dev/null & wait"#;
         let application = launcher.start(&["sh", "-c", script], None).unwrap();
-        while stage.record().output.is_empty() {
+        while stage.history().output.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
         application.end().await;
         let lines: Vec<_> =
-            stage.record().output.iter().map(|(_, line)| line.to_string()).collect();
+            stage.history().output.iter().map(|(_, line)| line.to_string()).collect();
         assert_eq!(lines, ["up [redacted]", "down"]);
     }
 }

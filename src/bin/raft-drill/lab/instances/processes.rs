@@ -31,7 +31,7 @@ impl Supervisor<'_> {
     /// for example, is rerun until the faults are over.
     pub async fn keep_running(&self, id: InstanceId, slot: &mut Option<Application>) -> Ending {
         let stage = &self.launcher.stage;
-        let is_numbered = stage.record().roster == Roster::Started;
+        let is_numbered = stage.history().roster == Roster::Started;
         let name = if is_numbered { id.to_string() } else { "the command".to_owned() };
         loop {
             let began = stage.now();
@@ -52,7 +52,7 @@ impl Supervisor<'_> {
                 application.end().await
             };
             let failure = failure(status);
-            let is_killed = stage.record().is_exit_caused_by_lab(id, began, exited, self.limit);
+            let is_killed = stage.history().is_exit_caused_by_lab(id, began, exited, self.limit);
             if is_stopped || is_killed || self.is_caused_by_user(id, began, status).await {
                 let keeps_down = |fault: &Fault| fault.kind.keeps_instance_down() && fault.hits(id);
                 stage.until_faults(|active| !active.iter().any(keeps_down)).await;
@@ -72,19 +72,19 @@ impl Supervisor<'_> {
         status: Option<ExitStatus>,
     ) -> bool {
         let stage = &self.launcher.stage;
-        if self.has_schedule || !stage.record().needs_failover() {
+        if self.has_schedule || !stage.history().needs_failover() {
             return false;
         }
         sleep(3 * outside::INTERVAL).await;
         let is_adopted =
             |fault: &Fault| fault.kind == Kind::Outside && fault.hits(id) && fault.from >= began;
-        let has_led = stage.record().faults.iter().any(is_adopted);
+        let has_led = stage.history().faults.iter().any(is_adopted);
         status.is_some_and(|status| is_signalled(status) || status.success() && has_led)
     }
 
     /// Records an exit that the lab did not cause. Returns `Some` if the exit ends the run.
     fn account(&self, name: &str, exited: Ms, failure: Option<&str>) -> Option<Ending> {
-        let mut record = self.launcher.stage.record();
+        let mut record = self.launcher.stage.history();
         record.course.crashes.extend(failure.map(|_| exited));
         let has_worked = record.has_traffic() || record.stands_alone();
         match failure {

@@ -3,7 +3,7 @@
 use crate::lab::check::finding::Finding;
 use crate::lab::check::wording::quoted;
 use crate::lab::etcd::rules::fault_at;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Answer, Ms};
 use crate::lab::history::traffic::{Call, Ending, Method, Watch};
 use crate::shared::cluster::processes::member_name;
@@ -80,7 +80,7 @@ fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
 }
 
 /// The moments near `at` at which an instance began or ceased to acknowledge writes.
-fn of_writes(record: &Record, at: Ms) -> Vec<Line> {
+fn of_writes(record: &History, at: Ms) -> Vec<Line> {
     let mut latest = BTreeMap::new();
     let entries = record.ledger.sent_since(at.saturating_sub(BEFORE.time)).iter();
     let turns = entries.take_while(|entry| entry.sent < at + AFTER.time).filter_map(|entry| {
@@ -96,7 +96,7 @@ fn of_writes(record: &Record, at: Ms) -> Vec<Line> {
 
 /// The excerpt for a finding from a probe: changed answers, changes of leased keys, and failed
 /// calls.
-fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
+fn of_instances(record: &History, at: Ms) -> Vec<Line> {
     let mut answers = Vec::new();
     for (id, instance) in record.numbered() {
         for (option, periods) in
@@ -147,7 +147,7 @@ fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
 }
 
 /// The calls and watches of the finding's client.
-fn of_client(record: &Record, finding: &Finding) -> Vec<Line> {
+fn of_client(record: &History, finding: &Finding) -> Vec<Line> {
     let is_anyone = record.process_of(&finding.client).is_none();
     let is_own = |client: &str| is_anyone || *client == *finding.client;
     let is_near = |at: Ms| at + BEFORE.time >= finding.at && at < finding.at + AFTER.time;
@@ -169,7 +169,7 @@ fn of_client(record: &Record, finding: &Finding) -> Vec<Line> {
 }
 
 /// The lines of the excerpt for `finding`, ordered by time.
-pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
+pub fn lines(record: &History, finding: &Finding) -> Vec<Line> {
     let mut all = if finding.is_from_probe() {
         of_instances(record, finding.at)
     } else {

@@ -17,7 +17,7 @@ use crate::lab::check::wording::{quoted, seconds};
 use crate::lab::etcd::rules::{Recovery, fault_at};
 use crate::lab::faults::Fault;
 use crate::lab::history::instance::Ms;
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 use crate::lab::report::secrets::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until a
 type Figures = (Option<(Recovery, Arc<str>)>, Option<Downtime>, Option<Takeover>);
 
 pub struct Report<'r> {
-    pub record: &'r Record,
+    pub record: &'r History,
     pub verdict: &'r Verdict,
     /// The command, the scenario and the seed.
     pub title: String,
@@ -57,7 +57,7 @@ fn escaped(text: &str) -> String {
 
 impl<'r> Report<'r> {
     /// Builds the report for an interactive lab, in which the user injects the faults.
-    pub fn of_open_lab(record: &'r Record, verdict: &'r Verdict) -> Self {
+    pub fn of_open_lab(record: &'r History, verdict: &'r Verdict) -> Self {
         let mut words = shell::own_words();
         words.retain(|word| word != "--load");
         if words.get(2).is_none_or(|word| word != "run") {
@@ -409,7 +409,7 @@ mod tests {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
-        let mut record = Record { calls, ..history(Kind::Reset) };
+        let mut record = History { calls, ..history(Kind::Reset) };
         record.output = [(10_260, "<b> pass<&>word".into()), (50_000, "later".into())].into();
         secrets::add("pass<&>word");
         let (record, verdict) = (&record, &decide(&record, &Standard::default()));

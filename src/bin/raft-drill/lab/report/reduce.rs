@@ -7,7 +7,7 @@ use crate::lab::check::verdict::Verdict;
 use crate::lab::etcd::rules::fault_at;
 use crate::lab::faults::schedule::Scenario;
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::traffic::Method;
 use crate::shared::cluster::processes::member_name;
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ fn aimed(fault: &Fault, finding: &Finding) -> String {
 
 /// The scenarios that may reproduce `finding`, in the order to try them: shortest and likeliest
 /// first.
-fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
+fn candidates(record: &History, finding: &Finding) -> Vec<String> {
     let Some(fault) = fault_at(record, finding.at).or(record.faults.first()) else {
         return Vec::new();
     };
@@ -86,7 +86,7 @@ fn command(words: &[String], scenario: &str) -> String {
 /// For a finding about the application's failover, returns a scenario with all faults since the
 /// previous failover. Any of those faults may have broken the standby instance, which goes
 /// unnoticed until the standby must take over.
-fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
+fn since_takeover(record: &History, finding: &Finding) -> Option<String> {
     let is_takeover =
         |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
     let is_about_leaders = matches!(finding.rule, Rule::TwoLeaders | Rule::NoLeader);
@@ -98,7 +98,7 @@ fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
 
 /// For each group of findings: an introductory sentence, and a command that probably reproduces the
 /// findings.
-pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
+pub fn suggestions(record: &History, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
     let suggestion = |charge: &Charge| {
         let likeliest = || candidates(record, &charge.finding).into_iter().next();
         let Some(guess) = since_takeover(record, &charge.finding).or_else(likeliest) else {
@@ -113,7 +113,7 @@ pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<
 /// Like [`suggestions`], but runs candidate scenarios until one reproduces each failure. `try_run`
 /// returns `None` to abort the search.
 pub fn search(
-    record: &Record,
+    record: &History,
     verdict: &Verdict,
     words: &[String],
     mut try_run: impl FnMut(&Scenario) -> Option<Failures>,
@@ -173,9 +173,9 @@ mod tests {
             duration,
             ..Fault::sample(kind, None, 1000 * id as u64, 1000 * id as u64 + 1)
         };
-        let record = Record {
+        let record = History {
             faults: faults.into_iter().enumerate().map(fault).collect(),
-            ..Record::default()
+            ..History::default()
         };
         let guess =
             |rule| since_takeover(&record, &Finding::without_call(rule, "", 3500, String::new()));

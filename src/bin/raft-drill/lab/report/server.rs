@@ -7,7 +7,7 @@ use crate::lab::etcd::load::Load;
 use crate::lab::etcd::rules::processes;
 use crate::lab::faults::testbed::Testbed;
 use crate::lab::faults::{Fault, Kind, Request, outside};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::run::waiting;
 use crate::lab::workload::Workload;
@@ -163,7 +163,7 @@ fn latest<T>(all: &[T]) -> &[T] {
     &all[all.len().saturating_sub(SHOWN_MAX)..]
 }
 
-fn lane_json(record: &Record, lane: &probes::Lane, now: Ms) -> Value {
+fn lane_json(record: &History, lane: &probes::Lane, now: Ms) -> Value {
     let marks = probes::marks(record, lane.id, now.saturating_sub(MARKED_FOR)).into_iter();
     let writes = marks.map(
         |(mark, time)| json!({"state": mark.name(), "from_ms": time.start, "to_ms": time.end}),
@@ -182,7 +182,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
     let stage = &site.testbed.stage;
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| site.testbed.obstacle(*kind).is_none());
-    let (now, record) = (stage.now(), stage.record());
+    let (now, record) = (stage.now(), stage.history());
     let member = |(at, endpoint): (usize, &String)| {
         let periods: Vec<Value> = record
             .periods(at, now)
@@ -215,7 +215,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
 async fn application(State(site): State<Site>) -> Response {
     let (stage, began) = (&site.testbed.stage, Instant::now());
     let mut latest = site.application.lock().await;
-    let blind_spot = stage.record().blind_spot;
+    let blind_spot = stage.history().blind_spot;
     let view = match (blind_spot, &*latest) {
         (Some(why), _) => {
             json!({"instances": [], "findings": [], "faults": [], "blind_spot": why}).to_string()
@@ -230,7 +230,7 @@ async fn application(State(site): State<Site>) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], view).into_response()
 }
 
-fn view(record: &Record, standard: &Standard) -> String {
+fn view(record: &History, standard: &Standard) -> String {
     let verdict = &verdict::decide(record, standard);
     let report =
         Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
@@ -263,7 +263,7 @@ async fn conclude(site: &Site, format: Format) -> Response {
     if site.has_schedule {
         return refusal(StatusCode::CONFLICT, SCHEDULED);
     }
-    if stage.record().needs_failover() {
+    if stage.history().needs_failover() {
         // The caller may have just killed the leader itself.
         tokio::time::sleep(outside::NOTICED_WITHIN).await;
     }
@@ -273,7 +273,7 @@ async fn conclude(site: &Site, format: Format) -> Response {
     if let Some(workload) = &site.workload {
         workload.audit().await;
     }
-    let judge = move |record: &Record| {
+    let judge = move |record: &History| {
         let verdict = verdict::decide(record, &standard);
         let report = Report::of_open_lab(record, &verdict);
         match format {

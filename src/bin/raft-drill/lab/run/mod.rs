@@ -13,7 +13,7 @@ use crate::lab::etcd::changer;
 use crate::lab::faults::schedule::{Origin, Scenario, Step};
 use crate::lab::faults::testbed::Testbed;
 use crate::lab::faults::{Kind, schedule};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::InstanceId;
 use crate::lab::instances::command::{Application, Launcher};
 use crate::lab::instances::compose::{Checked, ComposeArgs};
@@ -135,7 +135,7 @@ impl RunArgs {
         &self,
         setup: &Setup,
         compose: Option<&Checked>,
-        record: &Record,
+        record: &History,
         verdict: &Verdict,
     ) -> Vec<(String, String)> {
         if !self.reduce || verdict.outcome != Outcome::Failed {
@@ -157,7 +157,7 @@ impl RunArgs {
         compose: Option<&Checked>,
         scenario: &Scenario,
         is_quiet: bool,
-    ) -> Record {
+    ) -> History {
         let has_command = !self.command.is_empty() || compose.is_some();
         let mode = Mode::Run { has_command, has_schedule: !scenario.steps.is_empty() };
         let (stage, project) = (setup.stage(mode), compose.map(Checked::project));
@@ -180,7 +180,7 @@ impl RunArgs {
             }
             Ok(self.supervise(lab, scenario, is_quiet, interrupted).await)
         });
-        let mut record = std::mem::take(&mut *stage.record());
+        let mut record = std::mem::take(&mut *stage.history());
         record.close(stage.now());
         if project.is_some() && record.faults.is_empty() && !is_quiet {
             let last = record.output.iter().skip(record.output.len().saturating_sub(LAST_LINES));
@@ -216,11 +216,11 @@ impl RunArgs {
         if let Err(why) = playable(testbed, scenario) {
             return Ending::Obstacle(why);
         }
-        stage.record().course.changes_watched = self.change_watched;
+        stage.history().course.changes_watched = self.change_watched;
         let launcher = &Launcher { stage: stage.clone(), environment, entrance, is_quiet };
         let (command, restarts_failures) = (&self.command[..], self.restart);
         let supervisor = Supervisor { launcher, command, restarts_failures, has_schedule, limit };
-        let count = if command.is_empty() { 0 } else { stage.record().instances.len().max(1) };
+        let count = if command.is_empty() { 0 } else { stage.history().instances.len().max(1) };
         let mut applications: Vec<Option<Application>> = (0..count).map(|_| None).collect();
         let mut exits: FuturesUnordered<_> = (applications.iter_mut().enumerate())
             .map(|(index, slot)| supervisor.keep_running(InstanceId::from_index(index), slot))
@@ -231,7 +231,7 @@ impl RunArgs {
             Some(exit) = exits.next() => exit,
             ending = play(player, scenario, self.seed), if has_schedule => ending,
             never = changer::run(testbed), if self.change_watched => match never {},
-            () = until(|| stage.record().blind_spot.is_some()) => Ending::CutShort,
+            () = until(|| stage.history().blind_spot.is_some()) => Ending::CutShort,
             () = &mut interrupted => if has_schedule {
                 Ending::Interrupted
             } else {
@@ -239,7 +239,7 @@ impl RunArgs {
             },
         };
         drop(exits);
-        stage.record().end = stage.now();
+        stage.history().end = stage.now();
         testbed.heal();
         if matches!(ending, Ending::Played | Ending::CutShort)
             && site.conclude_writes().await.is_err()
@@ -256,7 +256,7 @@ impl RunArgs {
         let mut codes = statuses.into_iter().filter_map(|status| status?.code());
         if let Some(code) = codes.find(|code| (1..128).contains(code)) {
             let note = format!("After the lab's SIGTERM, the command exited with {code}.");
-            stage.record().course.notes.push(note);
+            stage.history().course.notes.push(note);
         }
         ending
     }
@@ -273,8 +273,8 @@ fn give_to_folders_owner(path: &Path) {
 /// they only came with a group, and aim at what the application does not have: logins, instances,
 /// containers, or calls to the cluster.
 fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String> {
-    let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
-    let stands_alone = testbed.stage.record().stands_alone();
+    let (members, instances) = (testbed.stage.size, testbed.stage.history().instances.len());
+    let stands_alone = testbed.stage.history().stands_alone();
     let (mut steps, mut omitted, mut first_obstacle) = (Vec::new(), Vec::new(), None);
     let mut skipped = None;
     for step in scenario.steps_for(instances) {
@@ -301,7 +301,7 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
         return Err(format!("none of this scenario's faults can be injected: {why}"));
     }
     steps.iter().try_for_each(|step| step.check_size(members, instances))?;
-    let course = &mut testbed.stage.record().course;
+    let course = &mut testbed.stage.history().course;
     course.planned = steps.len();
     course.omitted = omitted;
     course.skipped = skipped;
@@ -332,7 +332,7 @@ async fn verify(script: &str, launcher: &Launcher) -> Ending {
             return launcher.start(&["sh", "-c", script], None)?.outcome().await;
         }
         let id = {
-            let record = launcher.stage.record();
+            let record = launcher.stage.history();
             let running = record.numbered().find(|(_, instance)| instance.is_running());
             record.leaders(record.end).first().copied().or(running.map(|(id, _)| id))
         };

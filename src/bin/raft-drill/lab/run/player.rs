@@ -6,7 +6,7 @@ use crate::lab::check::recovery;
 use crate::lab::faults::Request;
 use crate::lab::faults::schedule::REST;
 use crate::lab::faults::testbed::Testbed;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Instance, InstanceId, Life, Ms};
 use crate::lab::report::secrets::output;
 use crate::lab::workload::Workload;
@@ -38,7 +38,7 @@ impl Player<'_> {
     pub async fn play(&self, schedule: &[Request]) -> Result<(), Ending> {
         let (stage, limit) = (&self.testbed.stage, self.limit);
         for (index, request) in schedule.iter().enumerate() {
-            if !has_target(&stage.record(), request) {
+            if !has_target(&stage.history(), request) {
                 continue;
             }
             self.inject(request, schedule.len()).await.map_err(Ending::Obstacle)?;
@@ -48,7 +48,7 @@ impl Player<'_> {
             waiting::for_recovery(stage, limit).await.map_err(Ending::Obstacle)?;
             if index + 1 < schedule.len() {
                 let harm = stage.review(move |record| recovery::harm(record, limit)).await;
-                stage.record().course.findings.extend(harm);
+                stage.history().course.findings.extend(harm);
                 // An audit after each fault shows which fault has lost a write.
                 if let Some(workload) = self.workload {
                     workload.audit().await;
@@ -65,14 +65,14 @@ impl Player<'_> {
         let stage = &self.testbed.stage;
         let began = stage.now();
         loop {
-            let Some((id, crashed)) = restarting(&stage.record(), stage.now()) else {
+            let Some((id, crashed)) = restarting(&stage.history(), stage.now()) else {
                 return Ok(());
             };
             if stage.now() > began + RETURN_WITHIN {
                 if crashed < began {
                     return Err(Ending::Obstacle(format!("docker did not restart {id}")));
                 }
-                stage.record().instances[id.index()].crash_loop = Some(began);
+                stage.history().instances[id.index()].crash_loop = Some(began);
                 return Err(Ending::CutShort);
             }
             sleep(POLL_INTERVAL).await;
@@ -82,7 +82,7 @@ impl Player<'_> {
     /// Plays one fault to its end.
     async fn inject(&self, request: &Request, planned: usize) -> Result<(), String> {
         let testbed = self.testbed;
-        let (earlier, mut refusal) = (testbed.stage.record().faults.len(), String::new());
+        let (earlier, mut refusal) = (testbed.stage.history().faults.len(), String::new());
         for _ in 0..ATTEMPTS {
             testbed.settle().await?;
             match testbed.inject(request).await {
@@ -96,7 +96,7 @@ impl Player<'_> {
                 Err(why) => refusal = why,
             }
             // Do not retry a fault that was recorded, because it has already had some effect.
-            if testbed.stage.record().faults.len() > earlier {
+            if testbed.stage.history().faults.len() > earlier {
                 break;
             }
             sleep(RETRY_AFTER).await;
@@ -106,7 +106,7 @@ impl Player<'_> {
 }
 
 /// A container that is not yet back from a crash, with the time of that crash.
-fn restarting(record: &Record, now: Ms) -> Option<(InstanceId, Ms)> {
+fn restarting(record: &History, now: Ms) -> Option<(InstanceId, Ms)> {
     let is_stable = |life: &Life| life.ended.is_none() && life.began + STABLE_AFTER <= now;
     let is_away = |instance: &Instance| {
         instance.final_exit.is_none() && !instance.lives.last().is_some_and(is_stable)
@@ -116,7 +116,7 @@ fn restarting(record: &Record, now: Ms) -> Option<(InstanceId, Ms)> {
 }
 
 /// Whether `request` can still test something, although containers may have exited for good.
-fn has_target(record: &Record, request: &Request) -> bool {
+fn has_target(record: &History, request: &Request) -> bool {
     let gone = record.numbered().filter(|(_, instance)| instance.final_exit.is_some());
     let gone: Vec<InstanceId> = gone.map(|(id, _)| id).collect();
     let named = request.target.as_deref().and_then(InstanceId::parse);
@@ -134,7 +134,7 @@ mod tests {
     fn fault_is_skipped_once_too_few_containers_are_left() {
         let scenario: Scenario = "kill,kill-instance,cut-off:1".parse().unwrap();
         let requests = plan(&scenario.steps, true, 1, 11_000);
-        let mut record = Record { instances: vec![Instance::default(); 3], ..Record::default() };
+        let mut record = History { instances: vec![Instance::default(); 3], ..History::default() };
         let rows = [[true; 3], [true, true, false], [true, false, false], [false; 3]];
         for (gone, expected) in rows.into_iter().enumerate() {
             for instance in &mut record.instances[..gone] {
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn crashed_container_is_awaited_until_it_has_run_for_a_while() {
-        let mut record = Record { instances: vec![Instance::default()], ..Record::default() };
+        let mut record = History { instances: vec![Instance::default()], ..History::default() };
         assert_eq!(restarting(&record, 0), None, "it has not crashed");
         record.instances[0].crashed = Some(5);
         assert_eq!(restarting(&record, 60_000), Some((InstanceId::FIRST, 5)));

@@ -114,7 +114,7 @@ impl Setup {
         let application = &self.application;
         let mut stage = Stage::new(self.members, self.replicas.into(), mode != Mode::ByHand);
         stage.hosts = application.hosts();
-        let mut record = stage.record();
+        let mut record = stage.history();
         record.roster = match (application.instances, mode) {
             (Some(_), Mode::Run { has_command: true, .. }) => Roster::Started,
             (Some(_), _) => Roster::Declared,
@@ -279,9 +279,9 @@ impl Setup {
         if !self.application.has_probes() && ready.is_none() {
             return Ok(None);
         }
-        stage.record().course.asks_ready = ready.is_some();
-        if stage.record().roster == Roster::Whole {
-            stage.record().instances[0].begin_life(stage.now());
+        stage.history().course.asks_ready = ready.is_some();
+        if stage.history().roster == Roster::Whole {
+            stage.history().instances[0].begin_life(stage.now());
         }
         let port = Port::reserve((self.listen, 0).into())?;
         let address = self.local(&port).to_string();
@@ -290,7 +290,7 @@ impl Setup {
         let launcher =
             Arc::new(Launcher { stage: stage.clone(), environment, entrance, is_quiet: true });
         let ApplicationArgs { leads, write, read, .. } = &self.application;
-        for id in (0..stage.record().instances.len()).map(InstanceId::from_index) {
+        for id in (0..stage.history().instances.len()).map(InstanceId::from_index) {
             for (probe, question) in [(ready, Question::Ready), (leads, Question::Leads)] {
                 if let Some(probe) = probe.clone() {
                     tokio::spawn(probe.follow(question, id, launcher.clone()));
@@ -367,7 +367,7 @@ impl Setup {
     /// With `--login`, makes the passwords, which no report may show.
     fn passwords(&self, stage: &Stage) -> Option<Passwords> {
         let passwords = self.login.then(Passwords::random)?;
-        stage.record().course.needs_login = true;
+        stage.history().course.needs_login = true;
         secrets::add(&passwords.user);
         secrets::add(&passwords.root);
         Some(passwords)

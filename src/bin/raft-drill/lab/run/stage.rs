@@ -2,7 +2,7 @@
 
 use crate::lab::faults;
 use crate::lab::faults::{Fault, Hop, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::report::secrets;
 use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write};
@@ -32,18 +32,18 @@ pub struct Stage {
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether the proxy accepts connections for each member.
     pub listening: watch::Sender<Vec<bool>>,
-    record: Mutex<Record>,
+    record: Mutex<History>,
 }
 
 impl Stage {
     pub fn new(voters: usize, replicas: usize, is_scheduled: bool) -> Self {
         let size = voters + replicas;
-        let record = Record {
+        let record = History {
             began: Some(SystemTime::now()),
             ids: vec![0; size],
             lanes: vec![Vec::new(); size],
             requests: vec![0; size],
-            ..Record::default()
+            ..History::default()
         };
         Self {
             began: Instant::now(),
@@ -61,7 +61,7 @@ impl Stage {
         self.began.elapsed().as_millis() as Ms
     }
 
-    pub fn record(&self) -> MutexGuard<'_, Record> {
+    pub fn history(&self) -> MutexGuard<'_, History> {
         self.record.lock().expect("nothing panics with this lock")
     }
 
@@ -78,7 +78,7 @@ impl Stage {
     pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
         let cuts_off = |fault: &Fault| {
             fault.kind.cuts_off()
-                && process.is_some_and(|at| self.record().processes[at].instance == fault.instance)
+                && process.is_some_and(|at| self.history().processes[at].instance == fault.instance)
         };
         faults::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
     }
@@ -87,9 +87,9 @@ impl Stage {
     /// so that the proxy is not delayed.
     pub async fn review<T: Send + 'static>(
         &self,
-        judge: impl FnOnce(&Record) -> T + Send + 'static,
+        judge: impl FnOnce(&History) -> T + Send + 'static,
     ) -> T {
-        let mut record = self.record().clone();
+        let mut record = self.history().clone();
         record.close(self.now());
         let judging = tokio::task::spawn_blocking(move || judge(&record));
         judging.await.expect("the judge does not panic")
@@ -110,7 +110,7 @@ impl Stage {
             {
                 let text = secrets::redact(&String::from_utf8_lossy(&line));
                 let shown = label.clone() + &printable(&text);
-                let mut record = stage.record();
+                let mut record = stage.history();
                 if record.output.len() == LINES_MAX {
                     record.output.pop_front();
                 }

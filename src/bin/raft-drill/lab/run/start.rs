@@ -4,7 +4,7 @@ use super::ending::Ending;
 use super::stage::Stage;
 use crate::lab::check::warm_up;
 use crate::lab::check::warm_up::Awaited;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::report::secrets::output;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
     let (mut current, mut since, mut is_noted) = (None, began, false);
     loop {
         sleep(POLL_INTERVAL).await;
-        let (now, record) = (stage.now(), stage.record());
+        let (now, record) = (stage.now(), stage.history());
         let unread = record.ledger.audits.first().and_then(|audit| audit.failure.clone());
         if let Some(why) = unread.or_else(|| record.final_exit()) {
             return Err(Ending::Obstacle(format!("before the first fault, {why}")));
@@ -48,7 +48,7 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
 
 /// How the run ends after it has `waited` in vain. A slow start is inconclusive, because a busy
 /// host can cause it. A command without any request fails, unless it was to show a failover.
-fn time_out(record: &Record, awaited: Awaited, waited: Ms) -> Option<Ending> {
+fn time_out(record: &History, awaited: Awaited, waited: Ms) -> Option<Ending> {
     let timeout = match awaited {
         Awaited::Acknowledgement => ACKNOWLEDGEMENT_WITHIN,
         Awaited::Request if record.course.has_containers => REQUEST_WITHIN,
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn containers_have_less_time_for_their_first_request() {
-        let mut record = Record::default();
+        let mut record = History::default();
         record.course.has_containers = true;
         assert_eq!(time_out(&record, Awaited::Request, REQUEST_WITHIN - 1), None);
         assert_eq!(time_out(&record, Awaited::Request, REQUEST_WITHIN), Some(Ending::CutShort));
@@ -89,7 +89,7 @@ mod tests {
             (Awaited::Request, true, START_WITHIN, true),
             (Awaited::Request, false, START_WITHIN, false),
         ] {
-            let mut record = Record::default();
+            let mut record = History::default();
             record.course.asks_leads = asks_leads;
             assert_eq!(time_out(&record, awaited, timeout - 1), None, "{awaited:?}");
             let ending = time_out(&record, awaited, timeout).unwrap();

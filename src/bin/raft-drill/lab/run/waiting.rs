@@ -33,7 +33,7 @@ pub async fn for_recovery(stage: &Stage, limit: Ms) -> Result<(), String> {
 /// Waits until all faults have ended and the recovery timeout has elapsed.
 pub async fn for_verdict(stage: &Stage, limit: Ms) -> Result<(), String> {
     let is_early = || {
-        stage.record().faults.iter().any(|fault| {
+        stage.history().faults.iter().any(|fault| {
             let backoff = backoff_end(fault).filter(|_| fault.kind.is_outage());
             !fault.ended || stage.now() < backoff.unwrap_or(fault.to) + limit + AFTERMATH
         })

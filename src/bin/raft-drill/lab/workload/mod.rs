@@ -4,7 +4,7 @@ pub mod numbers;
 pub mod probe;
 pub mod request;
 
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::ledger::{Audit, Entry, Reading, Reply, WRITE_WITHIN};
 use crate::lab::instances::command::Launcher;
@@ -43,7 +43,7 @@ impl Workload {
         read: Option<Probe>,
         limit: Ms,
     ) -> Arc<Self> {
-        let instances = launcher.stage.record().instances.len();
+        let instances = launcher.stage.history().instances.len();
         let (turn, gate) = (Mutex::new(()), RwLock::new(()));
         let workload = Arc::new(Self { launcher, write, read, limit, turn, gate });
         for id in (0..instances).map(InstanceId::from_index) {
@@ -51,7 +51,7 @@ impl Workload {
         }
         let auditor = workload.clone();
         tokio::spawn(async move {
-            while !auditor.launcher.stage.record().ledger.has_served_since(0) {
+            while !auditor.launcher.stage.history().ledger.has_served_since(0) {
                 sleep(INTERVAL).await;
             }
             auditor.audit().await;
@@ -61,10 +61,10 @@ impl Workload {
 
     async fn keep_writing(self: Arc<Self>, id: InstanceId) {
         let stage = &self.launcher.stage;
-        while stage.record().end == 0 && stage.record().admits(size_of::<Entry>()) {
+        while stage.history().end == 0 && stage.history().admits(size_of::<Entry>()) {
             drop(self.gate.read().await);
             let next = Instant::now() + self.write.interval(&self.launcher, INTERVAL);
-            let index = stage.record().ledger.send(id, stage.now());
+            let index = stage.history().ledger.send(id, stage.now());
             timeout(OVERTAKE_AFTER, tokio::spawn(self.clone().write(index))).await.ok();
             sleep_until(next).await;
         }
@@ -72,10 +72,10 @@ impl Workload {
 
     async fn write(self: Arc<Self>, index: usize) {
         let (launcher, stage) = (&self.launcher, &self.launcher.stage);
-        let Entry { number, instance, .. } = stage.record().ledger.entries[index];
+        let Entry { number, instance, .. } = stage.history().ledger.entries[index];
         let call = self.write.call(launcher, instance, Method::POST, Some(number), WRITE_WITHIN);
         let outcome = call.await;
-        let ledger = &mut stage.record().ledger;
+        let ledger = &mut stage.history().ledger;
         ledger.entries[index].reply = match outcome {
             Ok(_) => Reply::Acknowledged(stage.now()),
             Err(why) => {
@@ -88,7 +88,7 @@ impl Workload {
     /// Audits all writes of a run that has ended, once the last of them have their outcome.
     pub async fn conclude(&self) {
         let is_pending = |entry: &Entry| entry.reply == Reply::Pending;
-        while self.launcher.stage.record().ledger.entries.iter().any(is_pending) {
+        while self.launcher.stage.history().ledger.entries.iter().any(is_pending) {
             sleep(INTERVAL).await;
         }
         self.audit().await;
@@ -102,13 +102,13 @@ impl Workload {
         let began = stage.now();
         let (mut fewest, mut deadline) = (usize::MAX, began + self.limit);
         let result = loop {
-            let reader = reader(&stage.record(), stage.now());
+            let reader = reader(&stage.history(), stage.now());
             let result = match reader {
                 Ok(id) => self.read(read, id).await,
                 Err(why) => break Err(why),
             };
             let missing =
-                |reading: &Reading| stage.record().ledger.newly_missing(began, &reading.counts);
+                |reading: &Reading| stage.history().ledger.newly_missing(began, &reading.counts);
             match result.as_ref().map(missing) {
                 Ok(0) => break result,
                 Ok(missing) if missing < fewest => {
@@ -119,16 +119,16 @@ impl Workload {
             }
             sleep(READ_AGAIN_AFTER).await;
         };
-        stage.record().ledger.add_audit(began, result);
+        stage.history().ledger.add_audit(began, result);
     }
 
     async fn read(&self, read: &Probe, reader: InstanceId) -> Result<Reading, String> {
         let stage = &self.launcher.stage;
-        let is_first = stage.record().ledger.audits.iter().all(Audit::has_failed);
+        let is_first = stage.history().ledger.audits.iter().all(Audit::has_failed);
         let _gate = if is_first { Some(self.gate.write().await) } else { None };
         let output = read.call(&self.launcher, reader, Method::GET, None, READ_WITHIN).await;
         let counts = output.and_then(|output| numbers::parse(&output));
-        let mut record = stage.record();
+        let mut record = stage.history();
         let counts =
             counts.map_err(|why| format!("for {}, --read {why}", record.name_of(reader)))?;
         if is_first {
@@ -140,7 +140,7 @@ impl Workload {
 
 /// The instance whose data counts: the leader, because a standby may lag or keep what the
 /// application has lost. Fails unless the application has recovered from the latest fault.
-fn reader(record: &Record, now: Ms) -> Result<InstanceId, String> {
+fn reader(record: &History, now: Ms) -> Result<InstanceId, String> {
     let since = record.faults.last().map_or(0, |fault| fault.to);
     let served =
         record.ledger.sent_since(since).iter().rfind(|entry| entry.acknowledged().is_some());
@@ -160,15 +160,15 @@ mod tests {
     /// Runs the scripts in `dir`, for one instance.
     fn start(dir: &tempfile::TempDir, write: &str, read: &str, limit: Ms) -> Arc<Workload> {
         let stage = Arc::new(Stage::new(3, 0, true));
-        stage.record().instances = vec![Instance::default()];
+        stage.history().instances = vec![Instance::default()];
         let environment = vec![("DIR", dir.path().display().to_string())];
         let launcher = Arc::new(Launcher { stage, environment, entrance: None, is_quiet: true });
         let script = |text: &str| format!("cd $DIR; {text}").parse().unwrap();
         Workload::start(launcher, script(write), Some(script(read)), limit)
     }
 
-    async fn until(workload: &Workload, holds: impl Fn(&Record) -> bool) {
-        while !holds(&workload.launcher.stage.record()) {
+    async fn until(workload: &Workload, holds: impl Fn(&History) -> bool) {
+        while !holds(&workload.launcher.stage.history()) {
             sleep(INTERVAL).await;
         }
     }
@@ -178,7 +178,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let workload = start(&dir, "test $LAB_NUMBER != 1 || sleep 600", "true", 0);
         until(&workload, |record| record.ledger.entries.len() > 1).await;
-        assert_eq!(workload.launcher.stage.record().ledger.entries[0].reply, Reply::Pending);
+        assert_eq!(workload.launcher.stage.history().ledger.entries[0].reply, Reply::Pending);
     }
 
     #[tokio::test]
@@ -187,7 +187,7 @@ mod tests {
         let read = "echo >> reads; test $(wc -l < reads) -lt 3 || cat numbers";
         let workload = start(&dir, "echo $LAB_NUMBER >> numbers", read, 600_000);
         until(&workload, |record| !record.ledger.audits.is_empty()).await;
-        let ledger = workload.launcher.stage.record().ledger.clone();
+        let ledger = workload.launcher.stage.history().ledger.clone();
         assert_eq!((ledger.entries[0].fate, &ledger.audits[0].failure), (Fate::Stored, &None));
     }
 
@@ -197,7 +197,7 @@ mod tests {
         let read = "sleep 2; seq 15; cat numbers";
         let workload = start(&dir, "echo $LAB_NUMBER >> numbers", read, 0);
         until(&workload, |record| !record.ledger.audits.is_empty()).await;
-        assert_eq!(workload.launcher.stage.record().ledger.entries[0].fate, Fate::Ambiguous);
+        assert_eq!(workload.launcher.stage.history().ledger.entries[0].fate, Fate::Ambiguous);
     }
 
     #[tokio::test]
@@ -205,7 +205,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let workload = start(&dir, "true", "echo 1; echo no table >&2; exit 3", 0);
         until(&workload, |record| !record.ledger.audits.is_empty()).await;
-        let ledger = workload.launcher.stage.record().ledger.clone();
+        let ledger = workload.launcher.stage.history().ledger.clone();
         let why = "for the application, --read ended with exit status: 3 (no table)";
         assert_eq!(ledger.audits[0].failure.as_deref(), Some(why));
         assert_eq!(ledger.entries[0].fate, Fate::Unchecked);
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn audit_needs_an_acknowledgement_after_the_latest_fault() {
         let faults = vec![Fault::sample(Kind::Reset, None, 1000, 2000)];
-        let mut record = Record { faults, ..Record::default() };
+        let mut record = History { faults, ..History::default() };
         for (sent, expected) in [(1999, None), (2000, Some(InstanceId::FIRST))] {
             let index = record.ledger.send(InstanceId::FIRST, sent);
             record.ledger.entries[index].reply = Reply::Acknowledged(2100);

@@ -177,12 +177,12 @@ impl Probe {
             Self::HealthCheck => HEALTH_CHECK_WITHIN,
             _ => ANSWER_WITHIN,
         };
-        while stage.record().end == 0 {
-            let usual = stage.record().instances[id.index()].answers(question).usual_time;
+        while stage.history().end == 0 {
+            let usual = stage.history().instances[id.index()].answers(question).usual_time;
             let within = usual.map_or(first_time, |usual| ANSWER_WITHIN + 2 * usual);
             let (asked, next) = (stage.now(), Instant::now() + self.interval(&launcher, INTERVAL));
             let (answer, wording) = self.ask(&launcher, id, within).await;
-            stage.record().add_answer(id, question, asked..stage.now(), answer, wording);
+            stage.history().add_answer(id, question, asked..stage.now(), answer, wording);
             sleep_until(next.max(Instant::now() + PAUSE_MIN)).await;
         }
     }
@@ -272,7 +272,7 @@ mod tests {
                 "{script}"
             );
         }
-        assert!(launcher.stage.record().probes.is_empty());
+        assert!(launcher.stage.history().probes.is_empty());
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 //! The rule is a single sum, so that a user can predict it. The lab does not guess which lease
 //! belongs to the election, because a wrong guess blames a correct program.
 
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::Method;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ const LEASE_MIN: Ms = 30_000;
 const DATA_LEASE_MAX: Ms = 120_000;
 
 /// The recovery timeout `limit`, plus the longest lease, which counts as at least `LEASE_MIN`.
-pub fn allowance(record: &Record, limit: Ms) -> Ms {
+pub fn allowance(record: &History, limit: Ms) -> Ms {
     let holds =
         |method: Method| matches!(method, Method::KeepAlive | Method::Txn) || method.queues();
     let calls = record.calls.iter().chain(record.open_calls.values());
@@ -47,7 +47,7 @@ mod tests {
                 let call = Call { lease: ttl_s, method, ..Call::default() };
                 [Call { ttl_s, method: Method::Grant, ..call.clone() }, call]
             });
-            let record = Record { calls: calls.collect(), ..Record::default() };
+            let record = History { calls: calls.collect(), ..History::default() };
             assert_eq!(allowance(&record, 11_000), expected, "{name}");
         }
     }

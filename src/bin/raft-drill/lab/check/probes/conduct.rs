@@ -1,7 +1,7 @@
 //! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
 
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Answer, Instance, InstanceId, Life, Ms, Period, Roster};
 use crate::lab::history::times::Times;
 use std::ops::Range;
@@ -29,11 +29,11 @@ pub struct Conduct {
 }
 
 impl Conduct {
-    pub fn of_all(record: &Record, end: Ms) -> Vec<Self> {
+    pub fn of_all(record: &History, end: Ms) -> Vec<Self> {
         record.numbered().map(|(id, instance)| Self::new(record, id, instance, end)).collect()
     }
 
-    fn new(record: &Record, id: InstanceId, instance: &Instance, end: Ms) -> Self {
+    fn new(record: &History, id: InstanceId, instance: &Instance, end: Ms) -> Self {
         let faults_of = |kind| {
             record
                 .faults
@@ -76,7 +76,7 @@ impl Conduct {
 
 /// The times before a fault that a first "yes" of `--leads` covers only because its probe was in
 /// flight. Such a leadership counts from the fault, because a handover can be faster than a probe.
-fn backdated(record: &Record, instance: &Instance) -> Times {
+fn backdated(record: &History, instance: &Instance) -> Times {
     let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
     yes.filter_map(|Period { first, .. }| {
         let fault = record.faults.iter().rfind(|fault| fault.from <= first.end)?;
@@ -87,7 +87,7 @@ fn backdated(record: &Record, instance: &Instance) -> Times {
 
 /// For each restart of the instance, the time span in which it was starting up. No span is longer
 /// than the instance's first startup.
-pub fn starts(record: &Record, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
+pub fn starts(record: &History, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
     let first_fault = record.faults.first().map_or(Ms::MAX, |fault| fault.from);
     let is_asked = instance.ready.first_yes(0).is_some_and(|at| at < first_fault);
     let up = move |life: &Life| {

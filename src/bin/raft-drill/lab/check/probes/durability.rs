@@ -4,7 +4,7 @@ use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::thousands;
 use crate::lab::etcd::rules::fault_at;
 use crate::lab::faults::Fault;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::ledger::{Entry, Fate};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ pub struct Writes {
 }
 
 impl Writes {
-    pub fn of(record: &Record) -> Self {
+    pub fn of(record: &History) -> Self {
         let ledger = &record.ledger;
         let is_checked = ledger.audits.last().is_some_and(|audit| !audit.has_failed());
         let count = |is_wanted: &dyn Fn(&Entry) -> bool| {
@@ -69,7 +69,7 @@ impl Writes {
 /// another leader has shown the number since, that is a warning.
 ///
 /// `write-doubled`: a number that the lab sent once is stored twice.
-pub fn findings(record: &Record, writes: Writes) -> impl Iterator<Item = Finding> {
+pub fn findings(record: &History, writes: Writes) -> impl Iterator<Item = Finding> {
     let [all, lost, doubled, returned] =
         [writes.acknowledged, writes.lost, writes.doubled, writes.returned].map(thousands);
     let of_lost = format!("--read lacks {lost} of {all} acknowledged numbers.");
@@ -85,7 +85,7 @@ pub fn findings(record: &Record, writes: Writes) -> impl Iterator<Item = Finding
 
 /// The fault that harmed `entry`: the first that was still to come or in effect, among those that
 /// began between the audit with the index `audit` and the successful audit before it.
-fn cause<'r>(record: &'r Record, entry: &Entry, audit: usize) -> Option<&'r Fault> {
+fn cause<'r>(record: &'r History, entry: &Entry, audit: usize) -> Option<&'r Fault> {
     let audits = &record.ledger.audits;
     let previous = audits[..audit].iter().rfind(|audit| !audit.has_failed());
     let between = previous.map_or(0, |audit| audit.began)..audits[audit].began;
@@ -94,7 +94,7 @@ fn cause<'r>(record: &'r Record, entry: &Entry, audit: usize) -> Option<&'r Faul
 }
 
 /// One finding for all numbers that suffered `harm`, with a sentence for each fault and instance.
-fn finding(record: &Record, harm: Harm, summary: String) -> Option<Finding> {
+fn finding(record: &History, harm: Harm, summary: String) -> Option<Finding> {
     let mut groups = BTreeMap::<(Option<usize>, InstanceId), Vec<&Entry>>::new();
     for entry in &record.ledger.entries {
         if let Some(audit) = harm.since(entry) {

@@ -3,7 +3,7 @@
 use super::conduct::Conduct;
 use super::leaders::overlaps;
 use super::readiness::are_standbys_ready;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Answer, Instance, InstanceId, Ms, Roster};
 use crate::lab::history::ledger::{Entry, Fate};
 use crate::lab::history::times::Times;
@@ -86,7 +86,7 @@ impl Mark {
 }
 
 /// The marks for the writes that were sent to instance `id` from `since` on.
-pub fn marks(record: &Record, id: InstanceId, since: Ms) -> Vec<(Mark, Range<Ms>)> {
+pub fn marks(record: &History, id: InstanceId, since: Ms) -> Vec<(Mark, Range<Ms>)> {
     let entries = record.ledger.sent_since(since).iter().filter(|entry| entry.instance == id);
     let spans = |mark: Mark| {
         let marked = entries.clone().filter(|entry| mark.applies(entry));
@@ -105,7 +105,7 @@ pub struct Lane {
     pub periods: Vec<(State, Range<Ms>)>,
 }
 
-pub fn lanes(record: &Record, end: Ms) -> Vec<Lane> {
+pub fn lanes(record: &History, end: Ms) -> Vec<Lane> {
     let conducts = Conduct::of_all(record, end);
     let overlaps = overlaps(&conducts);
     let is_only_leader_ready = !are_standbys_ready(record, &conducts);

@@ -4,7 +4,7 @@ use super::{Downtime, Gap, Inquiry};
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
 use crate::lab::etcd::rules::fault_at;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ const LEAD: Ms = 1000;
 
 /// The time between each acknowledgement and the next, or the end of the run. The pauses that end
 /// before the first fault are left out.
-pub fn pauses(record: &Record) -> Vec<Range<Ms>> {
+pub fn pauses(record: &History) -> Vec<Range<Ms>> {
     let times = record.ledger.acknowledgements(0).map(|(at, _)| at);
     let mut times: Vec<Ms> = times.filter(|at| *at < record.end).chain([record.end]).collect();
     times.sort_unstable();

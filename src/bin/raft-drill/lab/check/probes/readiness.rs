@@ -7,7 +7,7 @@ use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
 use crate::lab::etcd::rules::fault_at;
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Instance, InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;
 use std::ops::Range;
@@ -28,7 +28,7 @@ pub struct Downtime {
 
 /// Whether the `--ready` probe succeeds for standby instances too. In some applications, only the
 /// leader is ready.
-pub fn are_standbys_ready(record: &Record, conducts: &[Conduct]) -> bool {
+pub fn are_standbys_ready(record: &History, conducts: &[Conduct]) -> bool {
     let calm = Times::from(0..record.faults.first().map_or(Ms::MAX, |fault| fault.from));
     conducts.iter().fold(calm, |all, conduct| all.and(&conduct.ready)).length() > 0
 }
@@ -181,7 +181,7 @@ fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
 }
 
 /// `not-ready`: a container keeps exiting, or has failed to restart.
-fn lost_container(record: &Record, id: InstanceId, instance: &Instance) -> Option<Finding> {
+fn lost_container(record: &History, id: InstanceId, instance: &Instance) -> Option<Finding> {
     let looping = instance.crash_loop.map(|since| {
         (since, format!("The container kept exiting for {}.", seconds(record.end - since)))
     });
@@ -199,7 +199,7 @@ fn lost_container(record: &Record, id: InstanceId, instance: &Instance) -> Optio
 
 /// When and how a container that a fault had ended started again, and exited for good before the
 /// next fault. A run without a schedule has no such finding, because its user stops containers too.
-fn failed_restart(record: &Record, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
+fn failed_restart(record: &History, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
     let (code, life) = (instance.final_exit?, instance.lives.last()?);
     let fault = fault_at(record, life.ended?).filter(|_| record.course.planned > 0)?;
     let is_restart = fault.hits(id) && fault.kind.keeps_instance_down() && life.began > fault.from;

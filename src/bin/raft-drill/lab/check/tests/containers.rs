@@ -6,13 +6,13 @@ use crate::lab::check::standard::Standard;
 use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
 use crate::lab::check::verdict::{Outcome, decide};
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Answer::{No, Yes};
 
 /// A label, an edit, the expected outcome, and a part of the expected reason.
-type Row = (&'static str, fn(&mut Record), Outcome, &'static str);
+type Row = (&'static str, fn(&mut History), Outcome, &'static str);
 
-fn check(base: impl Fn() -> Record, rows: &[Row]) {
+fn check(base: impl Fn() -> History, rows: &[Row]) {
     for (name, edit, outcome, reason) in rows {
         let mut record = base();
         edit(&mut record);
@@ -23,8 +23,8 @@ fn check(base: impl Fn() -> Record, rows: &[Row]) {
     }
 }
 
-fn without_calls(kind: Kind) -> Record {
-    let mut record = Record { calls: Vec::new(), changes: Vec::new(), ..failover(kind) };
+fn without_calls(kind: Kind) -> History {
+    let mut record = History { calls: Vec::new(), changes: Vec::new(), ..failover(kind) };
     let lives = record.instances.iter_mut().flat_map(|instance| &mut instance.lives);
     lives.for_each(|life| life.served = None);
     record
@@ -60,7 +60,7 @@ fn application_without_calls_is_judged_by_its_probes() {
     );
 }
 
-fn exit_for_good(record: &mut Record, index: usize) {
+fn exit_for_good(record: &mut History, index: usize) {
     record.instances[index].end_life(30_000);
     record.instances[index].final_exit = Some(3);
 }

@@ -11,13 +11,13 @@ use crate::lab::check::standard::Standard;
 use crate::lab::check::verdict::{Outcome, decide};
 use crate::lab::check::wording::thousands;
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{Answers, InstanceId, Ms};
 use crate::lab::history::ledger::{Counts, Ledger, Number, Reading, Reply};
 use std::ops::Range;
 
 /// Sends ten writes a second to each of two instances, which acknowledge them in these seconds.
-pub fn acknowledge(record: &mut Record, seconds: [Range<Ms>; 2]) {
+pub fn acknowledge(record: &mut History, seconds: [Range<Ms>; 2]) {
     record.course.asks_write = true;
     record.ledger = Ledger::default();
     let [first, second] = seconds;
@@ -32,7 +32,7 @@ pub fn acknowledge(record: &mut Record, seconds: [Range<Ms>; 2]) {
 }
 
 /// Adds an audit that finds each number that is acknowledged by then, but for the `edit`.
-pub fn audit(record: &mut Record, began: Ms, edit: impl FnOnce(&mut Counts)) {
+pub fn audit(record: &mut History, began: Ms, edit: impl FnOnce(&mut Counts)) {
     record.course.asks_read = true;
     let entries = record.ledger.entries.iter();
     let stored = entries.filter(|entry| entry.acknowledged().is_some_and(|at| at <= began));
@@ -43,7 +43,7 @@ pub fn audit(record: &mut Record, began: Ms, edit: impl FnOnce(&mut Counts)) {
 }
 
 /// Like `failover`, but only the acknowledgements show the leader. They pause from 10 s to 16 s.
-pub fn orders(kind: Kind) -> Record {
+pub fn orders(kind: Kind) -> History {
     let mut record = failover(kind);
     (record.course.asks_leads, record.course.asks_ready) = (false, false);
     for instance in &mut record.instances {
@@ -60,7 +60,7 @@ fn lose(counts: &mut Counts) {
     counts.retain(|number, _| !BUFFERED.contains(number));
 }
 
-fn lossy() -> Record {
+fn lossy() -> History {
     let mut record = orders(Kind::KillInstance);
     audit(&mut record, 60_000, lose);
     record
@@ -127,7 +127,7 @@ fn lost_write_names_its_count_its_numbers_its_instance_and_its_fault() {
 
 #[test]
 fn writes_without_a_successful_last_read_or_an_acknowledgement_never_pass() {
-    type Row = (fn(&mut Record), Option<&'static str>);
+    type Row = (fn(&mut History), Option<&'static str>);
     let rows: [Row; 5] = [
         (|r| audit(r, END, |_| {}), None),
         (|r| r.course.asks_read = false, None),
@@ -191,7 +191,7 @@ fn lab_delays_the_next_fault_until_writes_are_acknowledged_again() {
     let pending = |resumed: Ms| {
         let mut record = orders(Kind::Partition);
         acknowledge(&mut record, [0..10, resumed..120]);
-        [30_000, 45_000, 60_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
+        [30_000, 45_000, 60_000].map(|end| is_pending(&History { end, ..record.clone() }, LIMIT))
     };
     assert_eq!([pending(40), pending(120)], [[true, false, false], [true, true, false]]);
 }

@@ -11,7 +11,7 @@ use crate::lab::check::standard::Standard;
 use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
 use crate::lab::check::verdict::decide;
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Answer::{No, Silence, Yes};
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::traffic::{Call, Ending, Method};
@@ -20,14 +20,14 @@ fn second() -> InstanceId {
     InstanceId::from_index(1)
 }
 
-fn silence(record: &mut Record) {
+fn silence(record: &mut History) {
     leads(record, 0, &[(0, Yes), (11, Silence), (23, No)]);
 }
 
 /// A label, an edit, and the lack of each fault of the leader.
-type Row = (&'static str, fn(&mut Record), &'static [Option<Lack>]);
+type Row = (&'static str, fn(&mut History), &'static [Option<Lack>]);
 
-fn check_lacks(base: impl Fn() -> Record, rows: &[Row]) {
+fn check_lacks(base: impl Fn() -> History, rows: &[Row]) {
     for (name, edit, expected) in rows {
         let mut record = base();
         edit(&mut record);
@@ -143,10 +143,10 @@ fn probe_in_flight_at_a_fault_can_show_the_successor() {
 
 #[test]
 fn acknowledgements_alone_can_prove_a_failover() {
-    fn share(record: &mut Record) {
+    fn share(record: &mut History) {
         acknowledge(record, [0..10, 0..120]);
     }
-    fn cut_off(record: &mut Record) {
+    fn cut_off(record: &mut History) {
         record.instances[0].lives = vec![life(0, None)];
         hit(record, Kind::CutOff);
     }
@@ -205,7 +205,7 @@ fn acknowledgements_alone_can_prove_a_failover() {
 }
 
 /// Makes the lease of `failover` that of a lock, which the instance with this `index` holds.
-fn lock(record: &mut Record, index: usize) {
+fn lock(record: &mut History, index: usize) {
     record.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
     record.queues.insert(b"lock/".to_vec());
     record.lease_ends.insert(5, 15_100);
@@ -214,7 +214,7 @@ fn lock(record: &mut Record, index: usize) {
 }
 
 /// Lets the second instance put `key` with a lease, just after the lease of `lock` has expired.
-fn inherit(record: &mut Record, key: &str) {
+fn inherit(record: &mut History, key: &str) {
     record.changes.push(change(key, 6, 15_900));
     let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
     record.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });

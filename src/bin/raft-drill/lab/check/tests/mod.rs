@@ -14,23 +14,23 @@ use super::judge;
 use crate::lab::faults::{Fault, Kind};
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 
 /// A record of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
 /// The key `a` changes every second, to revision N at second N.
-pub fn record(kind: Kind) -> Record {
+pub fn record(kind: Kind) -> History {
     let change = |s: u64| Change {
         at: s * 1000,
         revision: s.cast_signed(),
         key: b"a".to_vec(),
         ..Change::default()
     };
-    Record {
+    History {
         faults: vec![Fault::sample(kind, Some(0), 10_000, 23_000)],
         serving: std::iter::once(0..60_000).collect(),
         changes: (1..60).map(change).collect(),
         end: 60_000,
-        ..Record::default()
+        ..History::default()
     }
 }
 
@@ -65,7 +65,7 @@ fn change(key: &str, lease: i64, at: Ms) -> Change {
 }
 
 /// Makes `client` a process of `program`, which has run during `time`.
-fn process(record: &mut Record, client: &str, program: &str, time: std::ops::Range<Ms>) {
+fn process(record: &mut History, client: &str, program: &str, time: std::ops::Range<Ms>) {
     let ended = Some(time.end).filter(|end| *end < record.end);
     record.clients.insert(client.into(), record.processes.len());
     let (program, began) = (program.to_owned(), time.start);
@@ -83,10 +83,10 @@ enum Level {
 
 /// A variation of a mistake: the expected level, a label, and the edit to the mistake's record.
 /// In a label, "it" is the client under test.
-type Variant = (Level, &'static str, fn(&mut Record));
+type Variant = (Level, &'static str, fn(&mut History));
 
 /// Asserts that `rule` reports `mistake` at `level`, and each of the `variants` at its own level.
-fn check(mistake: impl Fn() -> Record, rule: Rule, level: Level, variants: &[Variant]) {
+fn check(mistake: impl Fn() -> History, rule: Rule, level: Level, variants: &[Variant]) {
     let itself: Variant = (level, "the mistake", |_| {});
     let blind: Variant = (Level::Clean, "an incomplete record", |r| r.blind_spot = Some(""));
     for (level, name, change) in [itself, blind].iter().chain(variants) {

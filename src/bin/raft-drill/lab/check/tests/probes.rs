@@ -10,7 +10,7 @@ use crate::lab::check::recovery::is_pending;
 use crate::lab::check::standard::Standard;
 use crate::lab::check::verdict::{Outcome, decide};
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Answer::{No, Silence, Yes};
 use crate::lab::history::instance::{Answer, Answers, Instance, InstanceId, Life, Ms, Roster};
 use crate::lab::history::traffic::{Call, Ending, Method};
@@ -34,7 +34,7 @@ pub fn life(began: Ms, ended: Option<Ms>) -> Life {
 }
 
 /// Adds the leader's key, with a lease that is last renewed at 9 s and expires at `expiry`.
-fn lease_until(record: &mut Record, expiry: Ms) {
+fn lease_until(record: &mut History, expiry: Ms) {
     let renewal = call(Method::KeepAlive, 9000, 9001, Ending::Answered);
     record.calls = (0..120).map(|s| read(s * 1000)).collect();
     record.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
@@ -43,7 +43,7 @@ fn lease_until(record: &mut Record, expiry: Ms) {
 
 /// A record with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
 /// lease expires at 15 s, and the second instance leads from 16 s on.
-pub fn failover(kind: Kind) -> Record {
+pub fn failover(kind: Kind) -> History {
     let instance = |leads: &[(Ms, Answer)]| Instance {
         lives: vec![life(0, None)],
         ready: answers(&[(0, Yes)]),
@@ -51,7 +51,7 @@ pub fn failover(kind: Kind) -> Record {
         ..Instance::default()
     };
     let instances = vec![instance(&[(0, Yes), (15, No)]), instance(&[(0, No), (16, Yes)])];
-    let mut record = Record { instances, roster: Roster::Started, end: END, ..history(kind) };
+    let mut record = History { instances, roster: Roster::Started, end: END, ..history(kind) };
     record.course.asks_ready = true;
     record.course.asks_leads = true;
     record.serving[0].end = END;
@@ -60,7 +60,7 @@ pub fn failover(kind: Kind) -> Record {
     record
 }
 
-pub fn hit(record: &mut Record, kind: Kind) {
+pub fn hit(record: &mut History, kind: Kind) {
     let fault = &mut record.faults[0];
     fault.kind = kind;
     fault.member = kind.needs_member().then_some(0);
@@ -70,23 +70,23 @@ pub fn hit(record: &mut Record, kind: Kind) {
     }
 }
 
-pub fn leads(record: &mut Record, index: usize, turns: &[(Ms, Answer)]) {
+pub fn leads(record: &mut History, index: usize, turns: &[(Ms, Answer)]) {
     record.instances[index].leads = answers(turns);
 }
 
-pub fn ready(record: &mut Record, turns: [&[(Ms, Answer)]; 2]) {
+pub fn ready(record: &mut History, turns: [&[(Ms, Answer)]; 2]) {
     for (instance, turns) in record.instances.iter_mut().zip(turns) {
         instance.ready = answers(turns);
     }
 }
 
-fn two_leaders() -> Record {
+fn two_leaders() -> History {
     let mut record = failover(Kind::CutOff);
     leads(&mut record, 0, &[(0, Yes), (24, No)]);
     record
 }
 
-fn no_leader() -> Record {
+fn no_leader() -> History {
     let mut record = failover(Kind::CutOff);
     leads(&mut record, 1, &[(0, No)]);
     record
@@ -276,7 +276,7 @@ fn application_that_fails_over_correctly_passes_every_fault_of_its_instances() {
 
 #[test]
 fn takeover_time_and_downtime_are_measured_from_the_probes() {
-    let takeover = |record: &Record| judge(record, LIMIT).takeovers[0];
+    let takeover = |record: &History| judge(record, LIMIT).takeovers[0];
     let mut record = no_leader();
     assert_eq!(takeover(&record), Some(Takeover::Never));
     leads(&mut record, 0, &[(0, Yes), (15, No), (24, Yes)]);
@@ -332,9 +332,9 @@ fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
 
 #[test]
 fn lab_delays_the_next_fault_until_the_application_failover_completes_or_times_out() {
-    let pending = |mut record: Record| {
+    let pending = |mut record: History| {
         record.faults[0].to = 17_000;
-        [20_000, 50_000, 60_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
+        [20_000, 50_000, 60_000].map(|end| is_pending(&History { end, ..record.clone() }, LIMIT))
     };
     assert_eq!(pending(failover(Kind::CutOff)), [true, false, false]);
     assert_eq!(pending(no_leader()), [true, true, false]);
@@ -346,7 +346,7 @@ fn lab_delays_the_next_fault_when_two_instances_have_just_begun_to_lead_at_once(
         let mut record = failover(Kind::Partition);
         record.faults[0].to = 15_000;
         leads(&mut record, 0, old_leader);
-        [17_500, 19_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
+        [17_500, 19_000].map(|end| is_pending(&History { end, ..record.clone() }, LIMIT))
     };
     assert_eq!(pending(&[(0, Yes)]), [true, false]);
     assert_eq!(pending(&[(0, Yes), (15, No)]), [false, false]);

@@ -7,7 +7,7 @@ use crate::lab::check::judge;
 use crate::lab::check::recovery::{harm, is_pending};
 use crate::lab::etcd::rules::{lock_keys, processes};
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::traffic::{Call, Ending, Method, Write};
 use serde_json::json;
@@ -15,21 +15,21 @@ use serde_json::json;
 const LIMIT: Ms = 11_000;
 
 /// Truncates `record` to what had happened by `now`.
-fn at(now: Ms, mut record: Record) -> Record {
+fn at(now: Ms, mut record: History) -> History {
     record.calls.retain(|call| call.sent < now);
     record.watches.retain(|watch| watch.requested < now);
     record.changes.retain(|change| change.at < now);
-    Record { end: now, ..record }
+    History { end: now, ..record }
 }
 
-fn broken_watch() -> Record {
-    Record { watches: vec![watch(1, 9, 0, 22_000, Ending::Failed)], ..history(Kind::Reset) }
+fn broken_watch() -> History {
+    History { watches: vec![watch(1, 9, 0, 22_000, Ending::Failed)], ..history(Kind::Reset) }
 }
 
 /// The lease of a key was last renewed at 20 s, and ends with the key at 40 s.
-fn overdue_lease(ttl_s: i64) -> Record {
+fn overdue_lease(ttl_s: i64) -> History {
     let renewal = call(Method::KeepAlive, 20_000, 20_000, Ending::Answered);
-    Record {
+    History {
         calls: vec![Call { lease: 5, ttl_s, ..renewal }],
         changes: vec![change("s/a", 5, 1000), change("s/a", 0, 40_000)],
         ..history(Kind::Reset)
@@ -38,7 +38,7 @@ fn overdue_lease(ttl_s: i64) -> Record {
 
 #[test]
 fn lab_delays_the_next_fault_until_the_application_recovers_or_its_timeout_expires() {
-    let reader = |kind, seconds: &[Ms]| Record {
+    let reader = |kind, seconds: &[Ms]| History {
         calls: seconds.iter().map(|s| read(s * 1000)).collect(),
         ..history(kind)
     };
@@ -82,7 +82,7 @@ fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
 #[test]
 fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
     let mut record =
-        Record { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
+        History { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
     process(&mut record, "", "app", 0..60_000);
     process(&mut record, "twin", "app", 0..60_000);
     process(&mut record, "tool", "etcdctl", 20_000..20_100);
@@ -106,7 +106,7 @@ fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
 #[test]
 fn delete_key_fault_takes_the_key_of_a_lock_and_spares_a_registration() {
     let keys = |queue: &str, is_guarded, instance| {
-        let mut record = Record { queues: [queue.into()].into(), ..overdue_lease(60) };
+        let mut record = History { queues: [queue.into()].into(), ..overdue_lease(60) };
         record.changes = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
         let write = Some(Write { is_guarded, ..Write::default() });
         record.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });

@@ -9,7 +9,7 @@ use crate::lab::faults::Kind;
 use crate::lab::history::instance::Answer::{No, Yes};
 use crate::lab::history::instance::{Instance, InstanceId, Life, Ms, Roster};
 use crate::lab::history::traffic::{Call, Ending, Watch};
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 use std::ops::Range;
 
 /// The second at which the first fault would begin, if local processes run during the spans in
@@ -17,7 +17,7 @@ use std::ops::Range;
 fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
     (0..60).find(|second| {
         let now = second * 1000;
-        let mut record = Record { end: now, ..Record::default() };
+        let mut record = History { end: now, ..History::default() };
         for (index, life) in lives.iter().enumerate().filter(|(_, life)| life.start <= now) {
             process(&mut record, &index.to_string(), "app", life.clone());
             record.processes[index].pid = Some(1);
@@ -54,7 +54,7 @@ fn lab_delays_the_first_fault_until_the_application_traffic_is_steady() {
 #[test]
 fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     let instances = vec![Instance::default(); 2];
-    let mut record = Record { instances, roster: Roster::Started, ..Record::default() };
+    let mut record = History { instances, roster: Roster::Started, ..History::default() };
     record.course.asks_ready = true;
     let second = InstanceId::from_index(1);
     let called = vec![Life { began: 0, served: Some(1), ended: None }];
@@ -78,7 +78,7 @@ fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
 fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
     let instance = Instance { lives: vec![Life::default()], ..Instance::default() };
     let mut record =
-        Record { instances: vec![instance; 2], roster: Roster::Started, ..Record::default() };
+        History { instances: vec![instance; 2], roster: Roster::Started, ..History::default() };
     record.course.asks_leads = true;
     assert_eq!(awaited(&record, 40_000), Some(Awaited::Leader));
     record.instances[1].leads = answers(&[(0, No), (40, Yes)]);
@@ -92,14 +92,14 @@ fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
 fn fault_that_affects_no_client_is_noted_as_not_tested() {
     let notes = |kind, watch_from: Ms, member| {
         let watches = vec![Watch { member, ..watch(1, 0, watch_from, 60_000, Ending::Cancelled) }];
-        judge(&Record { watches, ..history(kind) }, 11_000).notes.join(" ")
+        judge(&History { watches, ..history(kind) }, 11_000).notes.join(" ")
     };
     assert_eq!(
         notes(Kind::Compact, 30_000, 0),
         "Not tested: fault 1, compact node1: no watch was open."
     );
     assert!(notes(Kind::Kill, 0, 1).ends_with("no client used that member."));
-    let writer = Record { calls: vec![put("a", 1, 0)], ..history(Kind::LoseReply) };
+    let writer = History { calls: vec![put("a", 1, 0)], ..history(Kind::LoseReply) };
     assert!(judge(&writer, 11_000).notes[0].ends_with("no client wrote."));
     assert_eq!(notes(Kind::LoseReply, 0, 0), "", "the application never writes");
     assert_eq!([notes(Kind::Compact, 0, 0), notes(Kind::Kill, 0, 0)], [""; 2]);
@@ -117,7 +117,7 @@ fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
 fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
-        let record = Record { calls, lease_ends: [(5, expiry)].into(), ..history(Kind::CutOff) };
+        let record = History { calls, lease_ends: [(5, expiry)].into(), ..history(Kind::CutOff) };
         judge(&record, 11_000).notes.join(" ")
     };
     assert!(notes(40_000).ends_with("the instance's lease outlasted the fault."));
@@ -127,8 +127,8 @@ fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() 
 #[test]
 fn rule_is_listed_as_not_tested_only_if_the_application_uses_its_feature() {
     let concerns =
-        |record: &Record| judge(record, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
+        |record: &History| judge(record, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
     let watches = vec![watch(1, 0, 0, 60_000, Ending::Cancelled)];
-    assert!(concerns(&Record { watches, ..history(Kind::Kill) }));
+    assert!(concerns(&History { watches, ..history(Kind::Kill) }));
     assert!(!concerns(&record(Kind::Kill)));
 }

@@ -37,7 +37,7 @@ pub async fn serve(port: Port, routes: Vec<Route>, stage: Arc<Stage>) {
 }
 
 fn is_healthy(stage: &Stage, member: usize) -> bool {
-    let role = stage.record().lanes[member].last().map(|(_, role)| *role);
+    let role = stage.history().lanes[member].last().map(|(_, role)| *role);
     matches!(role, Some(Role::Leader | Role::Follower))
         && stage.listening.borrow()[member]
         && !stage.is_active(Kind::Silent, member)

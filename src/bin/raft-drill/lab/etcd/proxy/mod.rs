@@ -107,7 +107,7 @@ async fn relay(
 }
 
 async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::Result<()> {
-    let (accepted, earlier_faults) = (stage.now(), stage.record().faults.len());
+    let (accepted, earlier_faults) = (stage.now(), stage.history().faults.len());
     caller.set_nodelay(true)?;
     if let Caller::Probe(tls) = &route.from {
         let mut member = TcpStream::connect(route.target).await?;
@@ -121,13 +121,13 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     let (process, tls) = match &route.from {
         Caller::Client(tls) => {
             let process = owner::process(stage, caller.peer_addr()?, caller.local_addr()?).await;
-            stage.record().add_hold(accepted..stage.now());
+            stage.history().add_hold(accepted..stage.now());
             (process, tls.clone())
         }
         _ => (None, None),
     };
     let member = TcpStream::connect(route.target).await.inspect_err(|_| {
-        let mut record = stage.record();
+        let mut record = stage.history();
         if let Some(process) = process.filter(|_| record.admits(4 * size_of::<usize>())) {
             record.turned_away.push((process, accepted..stage.now()));
         }
@@ -143,7 +143,7 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
         // Only `InvalidData` indicates wrong TLS settings. Other errors mean that the client gave
         // up.
         if why.kind() == io::ErrorKind::InvalidData && process.is_some() {
-            stage.record().note_mismatch(HANDSHAKE);
+            stage.history().note_mismatch(HANDSHAKE);
         }
     })?;
     carry(&mut secured, member, route, stage, &tap, earlier_faults).await?;

@@ -2,7 +2,7 @@
 //! identified only on Linux.
 
 use crate::lab::history::instance::{InstanceId, Launch, NUMBER_VARIABLE, Roster};
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 use crate::lab::instances::procfs;
 use crate::lab::instances::procfs::Status;
 use crate::lab::run::stage::Stage;
@@ -33,7 +33,7 @@ enum Owner {
 }
 
 impl Candidates {
-    fn new(record: &Record) -> Self {
+    fn new(record: &History) -> Self {
         let running = record.processes.iter().rev().filter(|process| process.ended.is_none());
         let launches =
             record.numbered().filter_map(|(id, instance)| Some((id, instance.launch.clone()?)));
@@ -75,15 +75,15 @@ impl Candidates {
     }
 }
 
-/// The index in `Record::processes` of the process that connected from `peer` to `local`. `None`
+/// The index in `History::processes` of the process that connected from `peer` to `local`. `None`
 /// for the lab itself, a probe, or a caller that has already disconnected.
 pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
-    if let Some(process) = stage.record().origins.get(&peer) {
+    if let Some(process) = stage.history().origins.get(&peer) {
         return Some(*process);
     }
     let found = if peer.ip().is_loopback() || peer.ip() == local.ip() {
-        let candidates = Candidates::new(&stage.record());
+        let candidates = Candidates::new(&stage.history());
         tokio::task::spawn_blocking(move || candidates.search(peer, local)).await.ok().flatten()
     } else {
         None
@@ -99,10 +99,10 @@ pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opti
     let is_same = |process: &Process| {
         process.ended.is_none() && process.pid == pid && (pid.is_some() || process.name == name)
     };
-    if pid.is_none() && !stage.record().processes.iter().any(is_same) {
+    if pid.is_none() && !stage.history().processes.iter().any(is_same) {
         instance = instance_at(&stage.hosts, peer.ip()).await;
     }
-    let mut record = stage.record();
+    let mut record = stage.history();
     let fresh = Process { name: name.clone(), program, pid, instance, ..Process::default() };
     record.processes.iter().rposition(is_same).or_else(|| record.add_process(fresh, stage.now()))
 }
@@ -241,8 +241,8 @@ mod tests {
         assert_eq!(process(&stage, lab_stream.local_addr().unwrap(), local).await, None);
         assert_eq!(process(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
         let pid = children[1].pid().as_raw_pid();
-        assert_eq!(stage.record().processes[1].pid, Some(pid));
-        assert_eq!(stage.record().processes[2].name, "192.0.2.7");
+        assert_eq!(stage.history().processes[1].pid, Some(pid));
+        assert_eq!(stage.history().processes[2].name, "192.0.2.7");
         assert!(procfs::runs(pid));
         drop(children);
         assert!(!procfs::runs(pid));

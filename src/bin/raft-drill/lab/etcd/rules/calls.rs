@@ -28,12 +28,12 @@ pub enum Recovery {
 }
 
 /// One client's calls, ordered by send time, and the times at which calls succeeded.
-struct Record<'c, 'r> {
+struct History<'c, 'r> {
     calls: &'c [&'r Call],
     successes: Vec<Ms>,
 }
 
-impl<'c, 'r> Record<'c, 'r> {
+impl<'c, 'r> History<'c, 'r> {
     fn new(calls: &'c [&'r Call]) -> Self {
         let served = calls.iter().filter(|call| call.is_served());
         let mut successes: Vec<Ms> = served.map(|call| call.ended).collect();
@@ -53,8 +53,9 @@ impl<'c, 'r> Record<'c, 'r> {
 impl<'r> Case<'r> {
     /// For each fault, each client's longest wait for a successful call.
     pub fn waits(&self) -> Vec<Vec<(Recovery, Arc<str>)>> {
-        let histories: Vec<Record> = self.calls.values().map(|calls| Record::new(calls)).collect();
-        let recovery = |record: &Record, window: &Range<Ms>, call: &Call| {
+        let histories: Vec<History> =
+            self.calls.values().map(|calls| History::new(calls)).collect();
+        let recovery = |record: &History, window: &Range<Ms>, call: &Call| {
             let from = call.sent.max(window.start);
             // If a call lasts into the next fault, attribute the rest of its wait to that fault.
             let end = if call.ended > window.end { window.end } else { Ms::MAX };
@@ -87,7 +88,7 @@ impl<'r> Case<'r> {
         let logins = self.record.calls.iter().filter(|call| is_login(call));
         let logins: BTreeMap<_, _> = logins.map(|call| (&call.client, call.ended)).collect();
         for calls in self.calls.values() {
-            let record = Record::new(calls);
+            let record = History::new(calls);
             let mut unary: Vec<&Call> =
                 calls.iter().copied().filter(|call| call.is_unary()).collect();
             for call in unary.iter().filter(|call| call.ended >= self.first_fault()) {
@@ -106,7 +107,7 @@ impl<'r> Case<'r> {
     }
 
     /// `stalled`: a client waits or retries without success for longer than the recovery timeout.
-    fn stall(&self, record: &Record, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
+    fn stall(&self, record: &History, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
         // After an outage or a cut-off, use the clock that excludes the client's backoff.
         let clock = if backoff_end(fault).is_some() { &self.fair } else { &self.served };
         let is_bad = |call: &&Call| !call.is_served() || call.ended - call.sent > SLOW;
@@ -155,7 +156,7 @@ impl<'r> Case<'r> {
 
     /// `never-recovered`: a busy client meets a fault, and none of its `unary` calls succeeds
     /// again.
-    fn never_recovered(&self, unary: &[&Call], record: &Record) -> Option<Finding> {
+    fn never_recovered(&self, unary: &[&Call], record: &History) -> Option<Finding> {
         let end = unary.iter().rposition(|call| call.is_served())?;
         let (last, later) = (unary[end], &unary[end + 1..]);
         let served = unary[..=end].iter().rev().filter(|call| call.is_served());

@@ -1,6 +1,6 @@
 //! Measures the time that counts towards a client's recovery timeout.
 
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ pub struct Clock {
 impl Clock {
     /// Creates a clock that runs while the cluster is available, except during `pauses` and after
     /// the end of the run.
-    pub fn new(record: &Record, pauses: impl IntoIterator<Item = Range<Ms>>) -> Self {
+    pub fn new(record: &History, pauses: impl IntoIterator<Item = Range<Ms>>) -> Self {
         let mut times = record.serving.clone();
         for pause in pauses.into_iter().chain(std::iter::once(record.end..Ms::MAX)) {
             let cut = |time: Range<Ms>| {

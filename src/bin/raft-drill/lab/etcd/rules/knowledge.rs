@@ -2,7 +2,7 @@
 //! indexed, because a run may have many thousands of watches.
 
 use super::Case;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Change, Keys};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -39,7 +39,7 @@ impl<'r, T: Default> Ranges<'r, T> {
 
 /// Maps each of the key `ranges` to the changes within it, in revision order.
 pub fn changes_by_keys<'r>(
-    record: &'r Record,
+    record: &'r History,
     ranges: impl Iterator<Item = &'r Keys>,
 ) -> BTreeMap<&'r Keys, Vec<&'r Change>> {
     let (mut index, mut changes) = (Ranges::<()>::default(), BTreeMap::new());

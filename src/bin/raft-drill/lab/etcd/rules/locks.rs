@@ -10,7 +10,7 @@ use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::{quoted, seconds};
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, directory};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ fn key_patterns<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>>
 /// The flag is false for a directory of leased keys that clients only list. Such a directory may be
 /// a lock queue that the clients sort themselves, or just service registrations.
 pub fn locks<'h, 'r>(
-    record: &Record,
+    record: &History,
     leased_keys: &'h LeasedKeys<'r>,
 ) -> impl Iterator<Item = (bool, Vec<Tenure<'h, 'r>>)> {
     let reads = record.calls.iter().flat_map(|call| &call.reads);

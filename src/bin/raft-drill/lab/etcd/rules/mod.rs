@@ -28,7 +28,7 @@ use crate::lab::faults::{Fault, Kind};
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;
 use crate::lab::history::traffic::{Call, Ending, Method, directory};
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 use clock::Clock;
 use leased_keys::LeasedKeys;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub struct LockQueue {
     pub waiters: Vec<InstanceId>,
 }
 
-pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
+pub fn lock_queue(record: &History, limit: Ms) -> LockQueue {
     let case = Case::new(record, limit);
     let contenders = case.present_contenders(&LeasedKeys::new(&case));
     let (holders, waiters): (Vec<_>, Vec<_>) =
@@ -63,7 +63,7 @@ pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
 
 /// The keys by which `instance` holds or awaits a lock. If no other client is known to contend for
 /// any, these are all leased keys that the instance has created under a comparison.
-pub fn lock_keys(record: &Record, limit: Ms, instance: Option<InstanceId>) -> Vec<Vec<u8>> {
+pub fn lock_keys(record: &History, limit: Ms, instance: Option<InstanceId>) -> Vec<Vec<u8>> {
     let case = Case::new(record, limit);
     let leased_keys = LeasedKeys::new(&case);
     let is_own = |client: &str| record.instance_of(client) == instance;
@@ -79,7 +79,7 @@ pub fn lock_keys(record: &Record, limit: Ms, instance: Option<InstanceId>) -> Ve
 
 /// Whether the cluster served for less than half of the fault period, not counting planned outages.
 /// Such a run cannot pass.
-pub fn is_starved(record: &Record) -> bool {
+pub fn is_starved(record: &History) -> bool {
     let time = record.faults.first().map_or(record.end, |first| first.from)..record.end;
     let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
     let planned: Ms = outages.map(|fault| fault.to - fault.from).sum();
@@ -94,13 +94,13 @@ pub fn backoff_end(fault: &Fault) -> Option<Ms> {
 }
 
 /// The latest fault that began at or before `at`.
-pub fn fault_at(record: &Record, at: Ms) -> Option<&Fault> {
+pub fn fault_at(record: &History, at: Ms) -> Option<&Fault> {
     record.faults[..record.faults.partition_point(|fault| fault.from <= at)].last()
 }
 
 /// The input of the lab's rules: the recording of a run, with clocks and indexes derived from it.
 pub struct Case<'r> {
-    pub record: &'r Record,
+    pub record: &'r History,
     /// The recovery timeout: how long a client may take to recover.
     pub limit: Ms,
     /// A clock that runs while the cluster is available for all requests of all application
@@ -121,7 +121,7 @@ pub struct Case<'r> {
 }
 
 impl<'r> Case<'r> {
-    pub fn new(record: &'r Record, limit: Ms) -> Self {
+    pub fn new(record: &'r History, limit: Ms) -> Self {
         // The rules use binary search on these lists. If unsorted, they would silently blame the
         // wrong client.
         assert!(record.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
@@ -268,14 +268,14 @@ pub fn is_login(call: &Call) -> bool {
 }
 
 /// Whether `call` was still waiting for a lock at the end of the run.
-fn is_waiting(call: &Call, record: &Record) -> bool {
+fn is_waiting(call: &Call, record: &History) -> bool {
     call.method.queues() && call.ended >= record.end
 }
 
 /// The exit time of each client whose process was replaced by a new process, or ended by the user.
 /// Any other process that exited is left out, so that the lab still expects it to recover. This
 /// keeps another healthy process of the same program from hiding the crash.
-fn exits(record: &Record) -> BTreeMap<&str, Ms> {
+fn exits(record: &History) -> BTreeMap<&str, Ms> {
     // Processes are ordered by start time, so the map keeps the newest of each program.
     let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())
         .map(|(at, process)| (process.program.as_str(), (at, process.began)))

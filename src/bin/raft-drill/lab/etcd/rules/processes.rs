@@ -4,7 +4,7 @@ use super::leased_keys::LeasedKeys;
 use super::{Case, Recovery};
 use crate::lab::check::recovery::{absences, is_fresh};
 use crate::lab::check::wording::quoted;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::traffic::directory;
 use crate::shared::cluster::processes::member_name;
@@ -69,7 +69,7 @@ impl<'r> Case<'r> {
 
 /// Builds the page's view of each process. `culprits` names the clients and instances that fail the
 /// run.
-pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
+pub fn views(record: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
     let mut views = BTreeMap::new();
     let clients: BTreeSet<usize> = record.clients.values().copied().collect();
     for (index, process) in record.processes.iter().enumerate().rev() {

@@ -7,7 +7,7 @@ use crate::lab::etcd::login::{AUTH_ENABLE, AUTHENTICATE};
 use crate::lab::faults::Kind;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Connection, Ending, Keys, Method, Watch, Write};
-use crate::lab::history::{LAB, Record};
+use crate::lab::history::{History, LAB};
 use crate::lab::report::secrets;
 use crate::lab::run::stage::Stage;
 use crate::shared::grpc;
@@ -90,7 +90,7 @@ impl Exchange {
         let is_json = path.contains("/v3/") || path.contains("/v3beta/");
         let is =
             |(grpc, json): (&str, &str)| if is_json { path.ends_with(json) } else { path == grpc };
-        let mut record = stage.record();
+        let mut record = stage.history();
         if is((AUTH_ENABLE, "/auth/enable")) && !record.course.needs_login {
             record.go_blind(LOGIN);
         }
@@ -133,7 +133,7 @@ impl Exchange {
     /// so that the client's retry gets through.
     pub fn loses_request(&self) -> bool {
         let Some(pending) = self.pending.back() else { return false };
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         let write = record.open_calls.get(&pending.serial).and_then(|call| call.write);
         let Some((write, instance)) = write.zip(record.instance_of(&self.client)) else {
             return false;
@@ -146,7 +146,7 @@ impl Exchange {
 
     pub fn request(&mut self, bytes: &[u8]) {
         for payload in self.requests.read(bytes) {
-            self.stage.record().requests[self.member] += 1;
+            self.stage.history().requests[self.member] += 1;
             // Ignore a request that cannot be decoded, since the member should reject it. If the
             // member answers it, `response` marks the record as incomplete.
             let _: Option<()> = self.begin(&payload);
@@ -160,7 +160,7 @@ impl Exchange {
     }
 
     fn note_queue(&self, prefix: Vec<u8>) {
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         if !record.queues.contains(&prefix) && record.admits(prefix.len() + size_of::<Keys>()) {
             record.queues.insert(prefix);
         }
@@ -210,7 +210,7 @@ impl Exchange {
         for prefix in request.iter().flat_map(|request| describe(request, &mut call)) {
             self.note_queue(prefix);
         }
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         let serial = record.next_serial();
         record.open_calls.insert(serial, call);
         record.open_watches.extend(watch.map(|watch| (serial, watch)));
@@ -220,7 +220,7 @@ impl Exchange {
 
     fn watch(&self, create: &pb::WatchCreateRequest, requested: Ms) -> Watch {
         let keys = Keys::new(&create.key, &create.range_end);
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         if *self.client != *LAB && !record.watched.contains(&keys) && record.admits(keys.bytes()) {
             record.watched.insert(keys.clone());
         }
@@ -260,7 +260,7 @@ impl Exchange {
                     match self.answer(&payload) {
                         Some(Progress::Continues) => {}
                         Some(progress) => return progress,
-                        None => self.stage.record().go_blind(UNDECODED),
+                        None => self.stage.history().go_blind(UNDECODED),
                     }
                 }
             }
@@ -311,7 +311,7 @@ impl Exchange {
             }
             Method::Authenticate => {
                 let login: pb::AuthenticateResponse = payload.decode("AuthenticateResponse")?;
-                if self.stage.record().admits(3 * login.token.len()) {
+                if self.stage.history().admits(3 * login.token.len()) {
                     secrets::add(&login.token);
                 }
                 login.header
@@ -329,17 +329,17 @@ impl Exchange {
         if let Some((id, ttl_s)) = lease {
             call.lease = id;
             call.ttl_s = ttl_s;
-            self.stage.record().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
+            self.stage.history().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
         }
         if method == Method::Revoke {
             // Forget the lease's TTL now instead of leaving that to the monitor, whose polling may
             // miss a short-lived lease.
-            self.stage.record().ttls_s.remove(&call.lease);
+            self.stage.history().ttls_s.remove(&call.lease);
         }
         // Only the first reply to a write is lost, so that the client's retry gets through.
         let is_lost = call.write.is_some_and(|write| {
             self.stage.is_active(Kind::LoseReply, self.member)
-                && self.stage.record().lost_replies.insert(write.digest)
+                && self.stage.history().lost_replies.insert(write.digest)
         });
         if method == Method::KeepAlive {
             self.leases.insert(call.lease);
@@ -364,7 +364,7 @@ impl Exchange {
         let Some(&serial) = self.watches.get(&response.watch_id) else {
             return Some(Progress::Continues);
         };
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         let is_kept = record.admits(response.events.len() * size_of::<(i64, Ms)>());
         let watch = record.open_watches.get_mut(&serial)?;
         if response.created {
@@ -388,15 +388,15 @@ impl Exchange {
     }
 
     fn take_call(&self, serial: u64) -> Option<Call> {
-        self.stage.record().open_calls.remove(&serial)
+        self.stage.history().open_calls.remove(&serial)
     }
 
     fn end_call(&self, call: Call, ending: Ending) {
-        self.stage.record().add_call(Call { ended: self.stage.now(), ending, ..call });
+        self.stage.history().add_call(Call { ended: self.stage.now(), ending, ..call });
     }
 
     fn end_watch(&self, serial: u64, ending: Ending) {
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         if let Some(watch) = record.open_watches.remove(&serial) {
             record.add_watch(Watch { ended: self.stage.now(), ending, ..watch });
         }
@@ -425,7 +425,7 @@ impl Drop for Exchange {
 }
 
 /// Registers the client with user agent `agent` in `process`, and returns its name for reports.
-fn client(record: &mut Record, agent: &str, process: usize, now: Ms) -> Arc<str> {
+fn client(record: &mut History, agent: &str, process: usize, now: Ms) -> Arc<str> {
     // Keep only the start of the user agent, because libraries append their own names and versions.
     let mut words = agent.split_whitespace();
     let first = words.next().unwrap_or("unnamed");

@@ -38,7 +38,7 @@ enum Protocol {
 
 pub struct Tap {
     stage: Arc<Stage>,
-    /// The caller's index in `Record::processes`. `None` for a member, and for the lab itself.
+    /// The caller's index in `History::processes`. `None` for a member, and for the lab itself.
     process: Option<usize>,
     member: usize,
     protocol: Protocol,
@@ -54,7 +54,7 @@ pub struct Tap {
 impl Tap {
     pub fn new(stage: Arc<Stage>, process: Option<usize>, member: usize) -> Self {
         if let Some(at) = process {
-            let caller = &mut stage.record().processes[at];
+            let caller = &mut stage.history().processes[at];
             caller.connections[member] += 1;
             caller.connections_peak = caller.connections_peak.max(caller.connections.iter().sum());
         }
@@ -116,13 +116,13 @@ impl Tap {
             Protocol::Undecided if self.requests[0] == TLS_RECORD => {
                 self.protocol = Protocol::Unreadable;
                 if self.process.is_some() {
-                    self.stage.record().note_mismatch(TLS);
+                    self.stage.history().note_mismatch(TLS);
                 }
                 Err(Unreadable)
             }
             Protocol::Undecided => {
                 self.protocol = if self.requests.starts_with(&http2::PREFACE[..3]) {
-                    self.connection = Some(self.stage.record().next_serial());
+                    self.connection = Some(self.stage.history().next_serial());
                     let requests = http2::Reader::new(true);
                     let responses = http2::Reader::new(false);
                     Protocol::Http2 { requests, responses }
@@ -167,7 +167,7 @@ impl Tap {
                 }
             }
             Part::Ping if self.stage.is_active(Kind::Silent, self.member) => {
-                let mut record = self.stage.record();
+                let mut record = self.stage.history();
                 if record.admits(size_of::<Connection>() * 4) {
                     record.pings.extend(self.connection.map(|id| (id, self.stage.now())));
                 }
@@ -226,7 +226,7 @@ impl Tap {
     /// inconclusive. Bytes are still forwarded, so the application keeps working.
     fn give_up(&mut self) {
         if !matches!(self.protocol, Protocol::Unreadable) {
-            self.stage.record().go_blind(NO_HTTP);
+            self.stage.history().go_blind(NO_HTTP);
         }
         self.protocol = Protocol::Unreadable;
         self.responses.clear();
@@ -236,7 +236,7 @@ impl Tap {
 impl Drop for Tap {
     fn drop(&mut self) {
         if let Some(at) = self.process {
-            self.stage.record().processes[at].connections[self.member] -= 1;
+            self.stage.history().processes[at].connections[self.member] -= 1;
         }
     }
 }

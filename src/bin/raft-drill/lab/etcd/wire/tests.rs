@@ -18,7 +18,7 @@ fn tap(fault: Option<Kind>) -> (Arc<Stage>, Tap) {
         .active
         .send_replace(fault.map(|kind| Fault::sample(kind, None, 0, 1)).into_iter().collect());
     let (name, connections) = ("sh 7".to_owned(), vec![0; 3]);
-    stage.record().processes.push(Process { name, connections, ..Process::default() });
+    stage.history().processes.push(Process { name, connections, ..Process::default() });
     (stage.clone(), Tap::new(stage, Some(0), 0))
 }
 
@@ -43,7 +43,7 @@ fn headers(stream: u8, path: &str) -> Vec<u8> {
 }
 
 fn endings(stage: &Stage) -> Vec<(Method, Ending)> {
-    stage.record().calls.iter().map(|call| (call.method, call.ending)).collect()
+    stage.history().calls.iter().map(|call| (call.method, call.ending)).collect()
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn json_watch_is_recorded_when_it_arrives_one_byte_at_a_time() {
         chunk(r#"{"error":{"code":14,"message":"no leader"}}"#),
     ];
     assert!(responses.concat().as_bytes().chunks(1).all(|byte| tap.response(byte).is_none()));
-    let record = stage.record();
+    let record = stage.history();
     let watch = &record.watches[0];
     assert_eq!((&*watch.client, watch.first, watch.ending), ("app (sh 7)", 8, Ending::Failed));
     assert_eq!((watch.delivered.len(), watch.position()), (1, 10));
@@ -90,8 +90,8 @@ fn proxy_drops_only_the_first_response_to_each_write_during_a_lose_reply_fault()
 fn proxy_drops_only_the_first_attempt_of_each_write_during_a_lose_request_fault() {
     let (stage, _) = tap(None);
     let [caller, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
-    stage.record().instances = vec![Instance::default(); 2];
-    stage.record().processes[0].instance = caller;
+    stage.history().instances = vec![Instance::default(); 2];
+    stage.history().processes[0].instance = caller;
     for (case, instance, ended, path, is_lost) in [
         ("a read", caller, false, "/v3/kv/range", false),
         ("another instance's fault", other, false, "/v3/kv/put", false),
@@ -101,7 +101,7 @@ fn proxy_drops_only_the_first_attempt_of_each_write_during_a_lose_request_fault(
         ("another write", caller, false, "/v3/kv/deleterange", true),
     ] {
         let fault = Fault { instance, ended, ..Fault::sample(Kind::LoseRequest, None, 0, 1) };
-        stage.record().faults = vec![fault];
+        stage.history().faults = vec![fault];
         let mut tap = Tap::new(stage.clone(), Some(0), 0);
         tap.request(&post(path, r#"{"key":"YQ=="}"#));
         assert_eq!(tap.has_lost_request(), is_lost, "{case}");
@@ -134,7 +134,7 @@ fn proxy_records_a_call_as_denied_when_the_member_rejects_its_auth_token() {
         tap.response(&ok(&format!(r#"{{"result":{result}}}"#)));
     }
     assert_eq!(endings(&stage)[1], (Method::Range, Ending::Denied));
-    let record = stage.record();
+    let record = stage.history();
     assert_eq!(crate::lab::secrets::redact("abcdefgh.7"), "[redacted]");
     let endings: Vec<_> = record.watches.iter().map(|watch| watch.ending).collect();
     assert_eq!(endings, [Ending::Denied, Ending::Refused]);
@@ -172,17 +172,17 @@ fn proxy_marks_its_recording_incomplete_when_it_forwards_bytes_that_it_cannot_pa
         let (stage, mut tap) = tap(None);
         assert_eq!(tap.request(&bytes), bytes);
         assert_eq!(tap.request(b"more"), b"more");
-        assert!(stage.record().blind_spot.is_some());
+        assert!(stage.history().blind_spot.is_some());
     }
 }
 
 #[test]
 fn proxy_only_warns_about_an_unexpected_tls_handshake_once_it_has_recorded_a_call() {
     let (stage, mut tap) = tap(None);
-    stage.record().calls.push(Call::default());
+    stage.history().calls.push(Call::default());
     tap.request(&[0x16, 3, 1, 0, 0]);
     assert_eq!(tap.response(&[0x15, 3, 3]), None);
-    let record = stage.record();
+    let record = stage.history();
     assert_eq!((record.blind_spot, record.course.notes.len()), (None, 1));
 }
 
@@ -192,7 +192,7 @@ fn read_is_recorded_with_the_range_and_revision_that_it_returned() {
     let mut read = |path: &str, request: &str, response: &str| {
         tap.request(&post(path, request));
         tap.response(&ok(&format!(r#"{{"header":{{"revision":"9"}}{response}}}"#)));
-        let call = stage.record().calls.pop().unwrap();
+        let call = stage.history().calls.pop().unwrap();
         (call.reads.iter().map(|keys| keys.end.clone()).collect::<Vec<_>>(), call.revision)
     };
     let range = |more: &str| format!(r#"{{"key":"YQ==","range_end":"Yg=="{more}}}"#);
@@ -214,10 +214,10 @@ fn proxy_recognises_lock_requests_and_the_request_that_enables_authentication() 
     tap.request(&post("/v3/kv/range", r#"{"key":"Yi8=","range_end":"YjA=","sort_target":2}"#));
     tap.request(&post("/v3/kv/range", r#"{"key":"Yy8=","range_end":"YzA="}"#));
     tap.request(&post("/v3/auth/status", "{}"));
-    assert_eq!(stage.record().queues, [b"a/".to_vec(), b"b/".to_vec()].into());
-    let waiting = stage.record().open_calls.values().next().cloned().unwrap();
+    assert_eq!(stage.history().queues, [b"a/".to_vec(), b"b/".to_vec()].into());
+    let waiting = stage.history().open_calls.values().next().cloned().unwrap();
     assert_eq!((waiting.method, &waiting.key[..], waiting.lease), (Method::Lock, &b"a/5"[..], 5));
-    assert_eq!(stage.record().blind_spot, None);
+    assert_eq!(stage.history().blind_spot, None);
     tap.request(&post("/v3/auth/enable", "{}"));
-    assert_eq!(stage.record().blind_spot, Some(super::LOGIN));
+    assert_eq!(stage.history().blind_spot, Some(super::LOGIN));
 }

@@ -3,7 +3,7 @@
 use super::inspection::{Inspection, Status};
 use super::plan::Replica;
 use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::{Process, Record};
+use crate::lab::history::{History, Process};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 pub struct Container {
     pub instance: Option<InstanceId>,
     pub latest: Inspection,
-    /// The index of the container's present life in `Record::processes`, once it has connected.
+    /// The index of the container's present life in `History::processes`, once it has connected.
     process: Option<usize>,
 }
 
@@ -45,7 +45,7 @@ impl Census {
         &mut self,
         index: usize,
         fresh: Inspection,
-        record: &mut Record,
+        record: &mut History,
         now: Ms,
     ) -> bool {
         let (container, limit) = (&mut self.containers[index], self.limit);
@@ -65,7 +65,7 @@ impl Census {
     }
 
     /// The process of the running container that has the address `ip`.
-    pub fn process_at(&mut self, ip: IpAddr, record: &mut Record, now: Ms) -> Option<usize> {
+    pub fn process_at(&mut self, ip: IpAddr, record: &mut History, now: Ms) -> Option<usize> {
         let Container { instance, latest, process } = self.containers.iter_mut().find(|found| {
             found.latest.status == Status::Alive && found.latest.addresses.contains(&ip)
         })?;
@@ -80,7 +80,7 @@ impl Census {
     }
 
     /// The process of a caller that is no running container.
-    pub fn stranger_at(&mut self, ip: IpAddr, record: &mut Record, now: Ms) -> Option<usize> {
+    pub fn stranger_at(&mut self, ip: IpAddr, record: &mut History, now: Ms) -> Option<usize> {
         let fresh = Process { name: ip.to_string(), ..Process::default() };
         let index = self.strangers.get(&ip).copied().or_else(|| record.add_process(fresh, now))?;
         self.strangers.insert(ip, index);
@@ -91,7 +91,7 @@ impl Census {
 impl Container {
     /// Ends the container's life, after which it has this `status`. Any exit that the lab has not
     /// caused is a crash, because a service is meant to run.
-    fn note_exit(&mut self, status: Status, record: &mut Record, now: Ms, limit: Ms) {
+    fn note_exit(&mut self, status: Status, record: &mut History, now: Ms, limit: Ms) {
         if let Some(process) = self.process.take() {
             record.processes[process].ended = Some(now);
         }
@@ -134,11 +134,11 @@ mod tests {
     }
 
     /// Two replicas, which run since the time 10 at the addresses 10.0.0.1 and 10.0.0.2.
-    fn running() -> (Census, Record) {
+    fn running() -> (Census, History) {
         let created: Vec<_> = [1, 2].map(|number| report(number, "created", 0, "")).into();
         let replicas: Vec<_> = created.iter().map(|found| found.replica.clone()).collect();
         let mut census = Census::new(created, &replicas, 11_000);
-        let mut record = Record { instances: vec![Instance::default(); 2], ..Record::default() };
+        let mut record = History { instances: vec![Instance::default(); 2], ..History::default() };
         assert!(census.update(0, report(1, "running", 1, "10.0.0.1"), &mut record, 10));
         assert!(census.update(1, report(2, "running", 1, "10.0.0.2"), &mut record, 10));
         (census, record)

@@ -102,7 +102,7 @@ impl Containers {
 
     /// Makes the run inconclusive, because the lab's own trouble must not fail the application.
     pub(super) fn give_up(&self, why: &str) {
-        let mut record = self.stage.record();
+        let mut record = self.stage.history();
         if record.end == 0 && record.blind_spot.is_none() {
             record.go_blind(LOST_DOCKER);
             output::progress(&format!("raft-drill: {why}"));
@@ -133,7 +133,7 @@ impl Containers {
         let (_turn, now) = (self.turn.lock().await, self.stage.now());
         for (index, fresh) in Inspection::of_all(&self.ids()).await?.into_iter().enumerate() {
             let mut census = self.census();
-            if census.update(index, fresh.clone(), &mut self.stage.record(), now) {
+            if census.update(index, fresh.clone(), &mut self.stage.history(), now) {
                 let instance = census.containers[index].instance;
                 let label = instance.map_or_else(|| fresh.name(), |id| id.to_string());
                 tokio::spawn(read_output(self.stage.clone(), fresh.clone(), label));
@@ -236,14 +236,14 @@ impl Containers {
         first
     }
 
-    /// The index in `Record::processes` of the caller with the address `ip`.
+    /// The index in `History::processes` of the caller with the address `ip`.
     pub(super) async fn process_at(self: &Arc<Self>, ip: IpAddr) -> Option<usize> {
         let stage = &self.stage;
-        let known = || self.census().process_at(ip, &mut stage.record(), stage.now());
+        let known = || self.census().process_at(ip, &mut stage.history(), stage.now());
         if known().is_none() && !ip.is_loopback() {
             self.refresh().await.ok();
         }
-        known().or_else(|| self.census().stranger_at(ip, &mut stage.record(), stage.now()))
+        known().or_else(|| self.census().stranger_at(ip, &mut stage.history(), stage.now()))
     }
 
     async fn command(self: &Arc<Self>, verb: &str, id: InstanceId) -> Result<(), String> {
@@ -258,7 +258,7 @@ impl Containers {
         let all = &self.services[&container.replica.service][key];
         if let Err(why) = hooks::run(all, &container.id).await {
             let note = format!("The hook {key} of {} failed: {why}", container.name());
-            self.stage.record().course.notes.push(note);
+            self.stage.history().course.notes.push(note);
         }
     }
 
@@ -273,7 +273,7 @@ impl Containers {
         let Some(id) = fault.instance else { return Ok(()) };
         if matches!(fault.kind, Kind::KillInstance | Kind::ColdStart) {
             // Docker reports the death only after it has taken the container's network down.
-            self.stage.record().instances[id.index()].end_life(self.stage.now());
+            self.stage.history().instances[id.index()].end_life(self.stage.now());
             self.command("kill", id).await?;
         }
         match fault.kind {

@@ -35,15 +35,15 @@ impl Bridge {
     async fn carry(self, pipe: Pipe, caller: IpAddr) -> io::Result<()> {
         let (stage, accepted) = (&self.stage, self.stage.now());
         let process = self.containers.process_at(caller).await;
-        stage.record().add_hold(accepted..stage.now());
+        stage.history().add_hold(accepted..stage.now());
         let socket = TcpSocket::new_v4()?;
         socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
         let origin = socket.local_addr()?;
-        stage.record().origins.extend(process.map(|process| (origin, process)));
+        stage.history().origins.extend(process.map(|process| (origin, process)));
         if let Ok(proxy) = socket.connect(self.to).await {
             pipe.splice(proxy).await;
         }
-        stage.record().origins.remove(&origin);
+        stage.history().origins.remove(&origin);
         Ok(())
     }
 }

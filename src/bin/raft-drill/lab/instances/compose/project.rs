@@ -209,7 +209,7 @@ impl<'p> Project<'p> {
         let names: Vec<_> = (0..plan.instances.len()).map(describe).collect::<Result<_, _>>()?;
         let note = format!("In {}, {}.", self.name, names.join(", "));
         output::progress(&note);
-        stage.record().course.notes.push(note);
+        stage.history().course.notes.push(note);
         let containers = Containers::follow(stage.clone(), &self.name, plan, census);
         let entrance = Arc::new(Entrance::new(containers, plan.instances.len()).await);
         let gateways = gateways.into_iter().map(|found| (found.replica.service, found.id));
@@ -239,7 +239,7 @@ impl<'p> Project<'p> {
             Ok::<_, String>(())
         });
         try_join_all(opened).await?;
-        stage.record().course.runs_closed_copy = self.plan.is_closed;
+        stage.history().course.runs_closed_copy = self.plan.is_closed;
         let up = self.compose(&created.model, &["up", "--detach", "--no-recreate", "--no-build"]);
         let late = "the project did not start in five minutes: check its `depends_on`";
         let started = timeout(UP_WITHIN, up).await.unwrap_or_else(|_| Err(late.to_owned()));

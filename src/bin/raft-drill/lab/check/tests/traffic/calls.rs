@@ -6,7 +6,7 @@ use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, check, process, put, read, record, watch};
 use crate::lab::etcd::rules::Recovery;
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Keys, Method, Watch};
 
@@ -16,7 +16,7 @@ fn failure(at: Ms) -> Call {
 
 #[test]
 fn lab_reports_a_client_whose_retries_fail_for_longer_than_the_recovery_timeout() {
-    let mistake = || Record {
+    let mistake = || History {
         calls: (10..23).map(|s| failure(s * 1000)).chain([read(23_000)]).collect(),
         ..history(Kind::Partition)
     };
@@ -43,13 +43,13 @@ fn lab_reports_a_client_whose_retries_fail_for_longer_than_the_recovery_timeout(
             }),
         ],
     );
-    let record = Record { serving: vec![0..10_000, 11_000..60_000], ..mistake() };
+    let record = History { serving: vec![0..10_000, 11_000..60_000], ..mistake() };
     assert_eq!(judge(&record, 11_000).slowest, [Some((Recovery::After(12_001), "".into()))]);
 }
 
-fn dead_client() -> Record {
+fn dead_client() -> History {
     let calls = (1..20).map(|n| read(n * 500)).chain([failure(10_000)]).collect();
-    Record { calls, ..history(Kind::Reset) }
+    History { calls, ..history(Kind::Reset) }
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn client_that_stays_down_or_logged_out_is_reported_as_never_recovered() {
 
 #[test]
 fn lab_reports_a_busy_client_that_makes_no_successful_call_after_a_fault() {
-    fn wait_for_a_key(record: &mut Record) {
+    fn wait_for_a_key(record: &mut History) {
         let waiting = watch(10, 9, 10_100, 60_000, Ending::Cancelled);
         record.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
         record.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
@@ -161,14 +161,14 @@ fn lab_reports_a_busy_client_that_makes_no_successful_call_after_a_fault() {
 
 #[test]
 fn lab_reports_a_client_that_unconditionally_retries_an_already_applied_put() {
-    fn double(record: &mut Record) {
+    fn double(record: &mut History) {
         record.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
     }
     let mistake = || {
         let lost = Call { ending: Ending::ReplyLost, ..put("a", 0, 10_000) };
         let others = (1..9).map(|n| put("a", n, n * 1000));
         let calls = [lost, put("a", 0, 10_100)].into_iter().chain(others).collect();
-        Record { calls, ..history(Kind::LoseReply) }
+        History { calls, ..history(Kind::LoseReply) }
     };
     check(
         mistake,
@@ -197,7 +197,7 @@ fn client_gets_a_warning_when_its_reads_go_back_to_an_older_revision() {
     }
     let calls = || vec![read(12_000), stale(13_000), read(14_000), stale(15_000)];
     check(
-        || Record { calls: calls(), ..history(Kind::Partition) },
+        || History { calls: calls(), ..history(Kind::Partition) },
         Rule::ReadWentBack,
         Warns,
         &[
@@ -225,13 +225,13 @@ fn lab_warns_about_a_client_that_retries_without_backoff() {
     fn calls(every: Ms) -> Vec<Call> {
         attempts(every).map(|at| call(Method::Range, at.start, at.end, Ending::Failed)).collect()
     }
-    fn connect(record: &mut Record) {
+    fn connect(record: &mut History) {
         process(record, "", "app", 0..60_000);
         record.calls = Vec::new();
         record.turned_away = attempts(4).map(|at| (0, at)).collect();
     }
     check(
-        || Record { calls: calls(4), ..history(Kind::Outage) },
+        || History { calls: calls(4), ..history(Kind::Outage) },
         Rule::RetryStorm,
         Warns,
         &[

@@ -4,7 +4,7 @@ use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, put, record};
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, Method, Write};
 
@@ -26,8 +26,8 @@ fn revoke(at: Ms) -> Call {
 }
 
 /// A record in which lease 5, with a TTL of 6 s, is renewed at 9 s and expires at 15 s.
-fn leased(kind: Kind, later: Call) -> Record {
-    Record {
+fn leased(kind: Kind, later: Call) -> History {
+    History {
         calls: vec![renewal(5, 9000), later],
         lease_ends: [(5, 15_000)].into(),
         ..history(kind)
@@ -84,11 +84,11 @@ fn lab_reports_a_client_that_stops_sending_keep_alives_after_an_error() {
 
 #[test]
 fn lab_reports_a_client_that_does_not_recreate_its_key_after_the_lease_expires() {
-    fn register(record: &mut Record, key: &str) {
+    fn register(record: &mut History, key: &str) {
         record.calls.extend([grant(6, 24_000), renewal(6, 59_000)]);
         record.changes.push(change(key, 6, 24_000));
     }
-    let mistake = || Record {
+    let mistake = || History {
         changes: vec![change("s/a", 5, 1000), change("s/a", 0, 14_900)],
         ..leased(Kind::WithholdKeepAlives, attempt(11_000, 23_000, Ending::Answered))
     };

@@ -5,7 +5,7 @@ use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, process, put, record};
 use crate::lab::etcd::rules::{LockQueue, lock_queue};
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::traffic::{Call, Ending, Keys, Method, Write};
 use std::ops::Range;
@@ -23,13 +23,13 @@ fn writes(lease: u64, key: &'static str, seconds: Range<Ms>) -> impl Iterator<It
 }
 
 /// The first contender loses the lock at 15 s. Both write from then on.
-fn two_holders() -> Record {
+fn two_holders() -> History {
     let grant = |lease: u64| {
         let granted = call(Method::Grant, 500, 501, Ending::Answered);
         by(lease, Call { lease: lease.cast_signed(), ttl_s: 14, ..granted })
     };
     let calls = writes(1, "result", 2..60).chain(writes(2, "result", 16..60));
-    Record {
+    History {
         calls: [grant(1), grant(2)].into_iter().chain(calls).collect(),
         changes: vec![change("l/x", 1, 1000), change("l/y", 2, 1001), change("l/x", 0, 15_000)],
         queues: [b"l/".to_vec()].into(),
@@ -42,25 +42,25 @@ fn is_of(call: &Call, lease: u64) -> bool {
     call.connection == Some(lease) && call.write.is_some()
 }
 
-fn share_agent(record: &mut Record) {
+fn share_agent(record: &mut History) {
     for call in &mut record.calls {
         call.client = "library".into();
     }
 }
 
-fn share_all(record: &mut Record) {
+fn share_all(record: &mut History) {
     share_agent(record);
     for call in &mut record.calls {
         call.connection = None;
     }
 }
 
-fn list(record: &mut Record) {
+fn list(record: &mut History) {
     record.queues.clear();
     record.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..Call::default() });
 }
 
-fn stop_in_time(record: &mut Record) {
+fn stop_in_time(record: &mut History) {
     record.calls.retain(|call| !is_of(call, 1) || call.sent < 16_500);
 }
 
@@ -136,7 +136,7 @@ fn client_queued_behind_its_own_lock_key_is_reported_as_self_deadlock() {
             |at| Call { lease: 1, ttl_s: 14, ..call(Method::KeepAlive, at, at, Ending::Answered) };
         let enqueue = |key, at| Call { lease: 1, ..put(key, 0, at) };
         let lost = Call { ending: Ending::ReplyLost, ..enqueue("l/x", 10_000) };
-        Record {
+        History {
             calls: vec![lost, enqueue("l/y", 10_100), renewal(59_000)],
             changes: vec![change("l/x", 1, 10_000), change("l/y", 1, 10_100)],
             queues: [b"l/".to_vec()].into(),

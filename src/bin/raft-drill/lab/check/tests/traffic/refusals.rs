@@ -6,7 +6,7 @@ use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, read, record, watch};
 use crate::lab::etcd::rules::Recovery;
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Method};
 
@@ -19,7 +19,7 @@ fn reads(every: Ms) -> Vec<Call> {
         .collect()
 }
 
-fn keep_alives(record: &mut Record) {
+fn keep_alives(record: &mut History) {
     for recorded in &mut record.calls {
         *recorded = Call {
             lease: 5,
@@ -31,7 +31,7 @@ fn keep_alives(record: &mut Record) {
 
 #[test]
 fn lab_reports_a_client_that_waits_for_a_dead_member_instead_of_failing_over() {
-    let mistake = || Record { calls: reads(500), ..history(Kind::Kill) };
+    let mistake = || History { calls: reads(500), ..history(Kind::Kill) };
     check(
         mistake,
         Rule::Stalled,
@@ -82,7 +82,7 @@ fn lab_reports_a_watch_that_waits_for_a_dead_member_instead_of_failing_over() {
         ]
     };
     check(
-        || Record { watches: watches(), ..history(Kind::Kill) },
+        || History { watches: watches(), ..history(Kind::Kill) },
         Rule::WatchStranded,
         Fails,
         &[

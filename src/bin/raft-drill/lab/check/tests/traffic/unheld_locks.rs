@@ -4,7 +4,7 @@ use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, record};
 use crate::lab::faults::Kind;
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Keys, Method, Write};
 
@@ -19,7 +19,7 @@ fn renewal(client: &str, lease: i64, at: Ms) -> Call {
     Call { client: client.into(), lease, ttl_s: 50, ..renewal }
 }
 
-fn name_key(record: &mut Record, key: &str) {
+fn name_key(record: &mut History, key: &str) {
     for call in &mut record.calls {
         call.key = key.into();
     }
@@ -27,7 +27,7 @@ fn name_key(record: &mut Record, key: &str) {
 
 #[test]
 fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refused() {
-    let mistake = || Record {
+    let mistake = || History {
         calls: (23..60).map(|s| campaign(Method::Txn, 5, s * 1000, Ending::Refused)).collect(),
         changes: vec![change("l/5", 5, 1000), change("l/5", 0, 15_000)],
         ..history(Kind::WithholdKeepAlives)
@@ -52,9 +52,9 @@ fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refuse
 }
 
 /// The key of lease 5 is first in the queue from 10 s on, and that of lease 6 waits behind it.
-fn queue(calls: Vec<Call>) -> Record {
+fn queue(calls: Vec<Call>) -> History {
     let changes = vec![change("l/5", 5, 10_000), change("l/6", 6, 12_000)];
-    Record { calls, changes, queues: [b"l/".to_vec()].into(), ..history(Kind::LoseReply) }
+    History { calls, changes, queues: [b"l/".to_vec()].into(), ..history(Kind::LoseReply) }
 }
 
 #[test]

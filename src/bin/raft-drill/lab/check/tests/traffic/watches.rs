@@ -5,7 +5,7 @@ use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, check, read, record, watch};
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch};
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ fn by_other(call: Call) -> Call {
 fn lab_reports_a_client_that_does_not_reopen_a_broken_watch() {
     let watches = || vec![watch(1, 9, 0, 10_000, Ending::Failed)];
     check(
-        || Record { watches: watches(), ..history(Kind::Kill) },
+        || History { watches: watches(), ..history(Kind::Kill) },
         Rule::WatchAbandoned,
         Fails,
         &[
@@ -89,12 +89,12 @@ fn lab_reports_a_client_that_does_not_reopen_a_broken_watch() {
     );
 }
 
-fn resumed_at(first: i64) -> Record {
+fn resumed_at(first: i64) -> History {
     let watches = vec![
         watch(1, 9, 0, 10_000, Ending::Failed),
         Watch { names_revision: true, ..watch(first, 59, 12_000, 60_000, Ending::Failed) },
     ];
-    Record { watches, ..history(Kind::Kill) }
+    History { watches, ..history(Kind::Kill) }
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn lab_warns_about_a_client_that_keeps_reopening_a_watch_without_a_start_revisio
         watch(revision, revision, s * 1000 - 500, s * 1000 + 10, Ending::Cancelled)
     };
     check(
-        || Record { watches: (1..30).step_by(2).map(once).collect(), ..history(Kind::Kill) },
+        || History { watches: (1..30).step_by(2).map(once).collect(), ..history(Kind::Kill) },
         Rule::EventsSkipped,
         Warns,
         &[
@@ -166,7 +166,7 @@ fn lab_reports_a_client_that_leaks_a_watch_after_each_fault() {
     let mistake = || {
         let times = [10_000, 20_000, 30_000];
         let open = |at: Ms| watch(1, 0, at, 60_000, Ending::Failed);
-        Record {
+        History {
             faults: times.map(|at| Fault::sample(Kind::Reset, None, at, at + 100)).into(),
             calls: times.map(|at| call(Method::Range, at, at + 1, Ending::Failed)).into(),
             watches: [0, 10_500, 20_500, 30_500].map(open).into(),
@@ -229,13 +229,13 @@ fn lab_warns_when_a_resumed_watch_repeats_events_that_the_client_already_receive
 
 #[test]
 fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
-    fn silence(record: &mut Record) {
+    fn silence(record: &mut History) {
         record.faults[0].kind = Kind::Silent;
         record.watches[0].connection = Some(7);
     }
     let watches = || vec![watch(1, 9, 0, 60_000, Ending::Failed)];
     check(
-        || Record { watches: watches(), ..history(Kind::Partition) },
+        || History { watches: watches(), ..history(Kind::Partition) },
         Rule::WatchStranded,
         Fails,
         &[
@@ -268,7 +268,7 @@ fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
 /// many minutes.
 #[test]
 fn lab_analyses_ten_thousand_recorded_watches_within_seconds() {
-    let mut record = Record { changes: Vec::new(), ..history(Kind::Kill) };
+    let mut record = History { changes: Vec::new(), ..history(Kind::Kill) };
     for number in 0..10_000 {
         let prefix = |end: char| format!("p/{number}{end}").into_bytes();
         let (distinct, shared) = (Keys::new(&prefix('/'), &prefix('0')), Keys::new(b"q/", b"q0"));

@@ -4,7 +4,7 @@ use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, put, read, record};
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Record;
+use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Method};
 use std::ops::Range;
@@ -16,17 +16,17 @@ fn jobs(seconds: Range<Ms>) -> impl Iterator<Item = Call> {
 
 /// A record in which a call fails at the fault and the client's writes stop, while its reads
 /// continue.
-pub fn stopped() -> Record {
+pub fn stopped() -> History {
     let failure = call(Method::Txn, 10_000, 10_001, Ending::Failed);
     let reads = (0..60).map(|s| read(s * 1000));
-    Record {
+    History {
         calls: [failure].into_iter().chain(jobs(0..10)).chain(reads).collect(),
         ..history(Kind::Reset)
     }
 }
 
 /// Adds a key that blocks a lock's queue. Its 30 s lease was last renewed at `renewed`.
-fn block(record: &mut Record, renewed: Ms) {
+fn block(record: &mut History, renewed: Ms) {
     let renewal = call(Method::KeepAlive, renewed, renewed, Ending::Answered);
     record.calls.push(Call { lease: 1, ttl_s: 30, ..renewal });
     record.changes = vec![change("l/x", 1, 9900)];
@@ -112,7 +112,7 @@ fn lab_reports_an_application_that_does_not_resume_its_periodic_writes_after_a_f
 
 #[test]
 fn lab_reports_a_busy_lock_that_no_client_acquires_again_after_a_fault() {
-    fn hold(record: &mut Record, seconds: Range<Ms>) {
+    fn hold(record: &mut History, seconds: Range<Ms>) {
         for at in seconds.map(|s| s * 1000) {
             record.changes.extend([change("l/x", 1, at + 1), change("l/x", 0, at + 500)]);
         }
@@ -125,7 +125,7 @@ fn lab_reports_a_busy_lock_that_no_client_acquires_again_after_a_fault() {
         };
         let calls = vec![renewal, call(Method::Lock, 10_000, 10_001, Ending::Failed)];
         let queues = [b"l/".to_vec()].into();
-        let mut record = Record { calls, queues, changes: Vec::new(), ..history(Kind::Reset) };
+        let mut record = History { calls, queues, changes: Vec::new(), ..history(Kind::Reset) };
         hold(&mut record, 0..10);
         record
     };
