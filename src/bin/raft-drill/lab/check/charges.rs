@@ -49,7 +49,7 @@ impl Charge {
 
 /// The charges for `findings`, which are ordered by time. Failures come before warnings.
 pub fn of(
-    record: &History,
+    history: &History,
     findings: impl Iterator<Item = Finding>,
     standard: &Standard,
 ) -> Vec<Charge> {
@@ -58,7 +58,7 @@ pub fn of(
         let is_tolerated = standard.tolerated.contains(&finding.rule);
         let fails = !is_tolerated && (standard.is_strict || finding.doubt.is_none());
         finding.doubt = finding.doubt.or(is_tolerated.then_some("see --tolerate"));
-        let fault = fault_at(record, finding.at).map(|fault| fault.id);
+        let fault = fault_at(history, finding.at).map(|fault| fault.id);
         let kind = (finding.rule, finding.client.clone(), finding.doubt);
         let (evidence, faults) = (Vec::new(), BTreeSet::new());
         let charge =
@@ -75,7 +75,7 @@ pub fn of(
     for charge in all {
         match explained(&charges, &charge, standard) {
             Some(index) => charges[index].evidence.push(charge),
-            None if is_superseded(&charge.finding, &record.course) => {}
+            None if is_superseded(&charge.finding, &history.course) => {}
             None => charges.push(charge),
         }
     }
@@ -128,10 +128,10 @@ mod tests {
     /// Each word of `findings` is a rule and the number of its fault, and `?` marks a warning.
     fn shown(findings: &str, options: &str) -> String {
         let fault = |id: usize| Fault::new(id, Kind::Reset, id as u64 * 1000 + 1000, 1);
-        let mut record = History { faults: (0..3).map(fault).collect(), ..History::default() };
-        record.course.asks_leads = options.contains("--leads");
-        record.course.asks_write = options.contains("--write");
-        record.course.asks_read = options.contains("--read");
+        let mut history = History { faults: (0..3).map(fault).collect(), ..History::default() };
+        history.course.asks_leads = options.contains("--leads");
+        history.course.asks_write = options.contains("--write");
+        history.course.asks_read = options.contains("--read");
         let of_probes =
             "two-leaders no-leader not-ready write-lost needless-failover slow-takeover";
         let findings = findings.split(' ').enumerate().map(|(index, word)| {
@@ -150,7 +150,7 @@ mod tests {
         let name = |charge: &Charge| {
             charge.with_evidence().map(|one| one.finding.rule.name()).collect::<Vec<_>>().join("<")
         };
-        of(&record, findings, &standard).iter().map(name).collect::<Vec<_>>().join(" ")
+        of(&history, findings, &standard).iter().map(name).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

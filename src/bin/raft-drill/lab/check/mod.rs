@@ -1,4 +1,4 @@
-//! Judges a record. Nothing here reads a clock, or knows a process.
+//! Judges a history. Nothing here reads a clock, or knows a process.
 
 pub mod charges;
 pub mod finding;
@@ -41,13 +41,13 @@ pub struct Judgement {
     pub unsettled: Option<&'static str>,
 }
 
-/// Applies all rules to `record`. `limit` is the recovery timeout.
-pub fn judge(record: &History, limit: Ms) -> Judgement {
-    // Report nothing for an incomplete record: the missing calls could refute any finding.
-    if record.blind_spot.is_some() {
+/// Applies all rules to `history`. `limit` is the recovery timeout.
+pub fn judge(history: &History, limit: Ms) -> Judgement {
+    // Report nothing for an incomplete history: the missing calls could refute any finding.
+    if history.blind_spot.is_some() {
         return Judgement::default();
     }
-    let case = Case::new(record, limit);
+    let case = Case::new(history, limit);
     let slowest = case.waits().into_iter().map(|waits| waits.into_iter().max()).collect();
     let mut judgement = Judgement { slowest, ..Judgement::default() };
     let leased_keys = LeasedKeys::new(&case);
@@ -64,8 +64,8 @@ pub fn judge(record: &History, limit: Ms) -> Judgement {
     case.judge_work(&leased_keys, &mut judgement);
     case.judge_storms(&mut judgement);
     judgement.notes.extend(case.idle_faults());
-    judgement.tally.usage = tally::Usage::of(record, &judgement.tally);
-    for earlier in &record.course.findings {
+    judgement.tally.usage = tally::Usage::of(history, &judgement.tally);
+    for earlier in &history.course.findings {
         let is_proved = |finding: &Finding| finding.is_like(earlier) && finding.doubt.is_none();
         if !judgement.findings.iter().any(is_proved) {
             let what = format!("{} The client recovered only after the next fault.", earlier.what);

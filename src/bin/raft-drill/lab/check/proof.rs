@@ -14,49 +14,49 @@ pub fn tested(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
 }
 
 /// Names the fault of an untested `failover`, and what is lacking.
-pub fn lack(record: &History, failover: &Failover) -> Option<String> {
-    let (number, title) = (failover.fault + 1, record.faults[failover.fault].title());
+pub fn lack(history: &History, failover: &Failover) -> Option<String> {
+    let (number, title) = (failover.fault + 1, history.faults[failover.fault].title());
     Some(format!("at fault {number}, {title}, {}", failover.lack?.describe()))
 }
 
 /// Why the failovers do not earn a pass. One tested failover is enough. But a strict run must not
 /// have a leader that may have worked on, or that stayed although its fault awaited a successor.
 pub fn unproved_failover(
-    record: &History,
+    history: &History,
     failovers: &[Failover],
     is_strict: bool,
 ) -> Option<String> {
     let is_suspect = |failover: &&Failover| match failover.lack {
         Some(Lack::Abdication) => true,
         Some(Lack::Successor) => {
-            let fault = &record.faults[failover.fault];
+            let fault = &history.faults[failover.fault];
             fault.awaits_goal() && fault.kind != Kind::Outside
         }
         Some(Lack::Leader | Lack::Standby) | None => false,
     };
-    if record.needs_failover() && tested(failovers).next().is_none() {
-        let first = failovers.first().and_then(|failover| lack(record, failover));
+    if history.needs_failover() && tested(failovers).next().is_none() {
+        let first = failovers.first().and_then(|failover| lack(history, failover));
         let why = first.map(|why| format!("no failover was tested: {why}"));
         return Some(why.unwrap_or_else(|| NO_LEADER_FAULT.to_owned()));
     }
     let suspect = failovers.iter().find(is_suspect).filter(|_| is_strict)?;
-    Some(format!("--strict needs each failover to be tested: {}", lack(record, suspect)?))
+    Some(format!("--strict needs each failover to be tested: {}", lack(history, suspect)?))
 }
 
 /// Why the writes do not earn a pass.
-pub fn unproved_writes(record: &History, writes: Writes) -> Option<String> {
-    let last_fault = record.faults.last().map_or(0, |fault| fault.from);
-    match record.ledger.audits.last().filter(|audit| audit.began >= last_fault) {
-        _ if !record.course.asks_write => None,
+pub fn unproved_writes(history: &History, writes: Writes) -> Option<String> {
+    let last_fault = history.faults.last().map_or(0, |fault| fault.from);
+    match history.ledger.audits.last().filter(|audit| audit.began >= last_fault) {
+        _ if !history.course.asks_write => None,
         _ if writes.acknowledged == 0 => Some("no write was acknowledged".to_owned()),
         Some(Audit { failure: Some(why), .. }) => Some(format!("the last read failed: {why}")),
-        None if record.course.asks_read => Some("no read followed the last fault".to_owned()),
+        None if history.course.asks_read => Some("no read followed the last fault".to_owned()),
         _ => None,
     }
 }
 
 /// What the run has proved, or `None` if the lab was to look at neither failovers nor writes.
-pub fn summary(record: &History, failovers: &[Failover], writes: Writes) -> Option<String> {
+pub fn summary(history: &History, failovers: &[Failover], writes: Writes) -> Option<String> {
     let longest =
         seconds(tested(failovers).map(|failover| failover.took).max().unwrap_or_default());
     let of_failovers = match tested(failovers).count() {
@@ -76,8 +76,8 @@ pub fn summary(record: &History, failovers: &[Failover], writes: Writes) -> Opti
     let of_writes =
         format!("{count} acknowledged write{plural}, {of_lost}{}", of_doubled.unwrap_or_default());
     let parts = [
-        record.needs_failover().then_some(of_failovers),
-        record.course.asks_write.then_some(of_writes),
+        history.needs_failover().then_some(of_failovers),
+        history.course.asks_write.then_some(of_writes),
     ];
     parts.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
 }

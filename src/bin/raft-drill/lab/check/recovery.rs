@@ -22,45 +22,45 @@ const ACTIVE_WITHIN: Ms = 2000;
 const TTL_MAX: Ms = 30_000;
 
 /// Whether waiting longer could change the verdict. `limit` is the recovery timeout.
-pub fn is_pending(record: &History, limit: Ms) -> bool {
-    let Some(fault) = record.faults.last().filter(|_| record.blind_spot.is_none()) else {
+pub fn is_pending(history: &History, limit: Ms) -> bool {
+    let Some(fault) = history.faults.last().filter(|_| history.blind_spot.is_none()) else {
         return false;
     };
-    let case = Case::new(record, limit);
+    let case = Case::new(history, limit);
     let leased_keys = LeasedKeys::new(&case);
     let has_time = |finding: &Finding| {
-        is_fresh(record, finding) && case.calm.during(finding.at..record.end) <= limit
+        is_fresh(history, finding) && case.calm.during(finding.at..history.end) <= limit
     };
     case.backs_off(fault)
         || Inquiry::new(&case, &leased_keys).is_pending()
         || case.awaits_lease(&leased_keys)
         || case.awaits_work(&leased_keys)
-        || absences(record, 0).iter().any(has_time)
+        || absences(history, 0).iter().any(has_time)
 }
 
 /// The proved findings about clients that have not recovered from the latest fault (see
 /// `ABSENCES`).
-pub fn harm(record: &History, limit: Ms) -> Vec<Finding> {
-    absences(record, limit)
+pub fn harm(history: &History, limit: Ms) -> Vec<Finding> {
+    absences(history, limit)
         .into_iter()
-        .filter(|finding| is_fresh(record, finding) && finding.doubt.is_none())
+        .filter(|finding| is_fresh(history, finding) && finding.doubt.is_none())
         .collect()
 }
 
 /// Whether the latest fault has caused `finding`.
-pub fn is_fresh(record: &History, finding: &Finding) -> bool {
-    record.faults.last().is_some_and(|fault| finding.at >= fault.from)
+pub fn is_fresh(history: &History, finding: &Finding) -> bool {
+    history.faults.last().is_some_and(|fault| finding.at >= fault.from)
 }
 
 /// The findings about clients that have not recovered within `limit` (see `ABSENCES`). A `limit` of
 /// 0 yields every client that has not recovered yet.
-pub fn absences(record: &History, limit: Ms) -> Vec<Finding> {
-    if record.blind_spot.is_some() {
+pub fn absences(history: &History, limit: Ms) -> Vec<Finding> {
+    if history.blind_spot.is_some() {
         return Vec::new();
     }
-    let mut case = Case::new(record, limit);
+    let mut case = Case::new(history, limit);
     if limit == 0 {
-        case.fair = Clock::new(record, []);
+        case.fair = Clock::new(history, []);
     }
     let mut judgement = Judgement::default();
     case.judge_calls(&mut judgement);
@@ -73,11 +73,11 @@ pub fn absences(record: &History, limit: Ms) -> Vec<Finding> {
 impl Case<'_> {
     /// Whether a client that was active before an outage may still be waiting in its retry backoff.
     fn backs_off(&self, fault: &Fault) -> bool {
-        backoff_end(fault).is_some_and(|end| self.record.end < end)
+        backoff_end(fault).is_some_and(|end| self.history.end < end)
             && self.calls.iter().any(|(client, calls)| {
                 let last = calls.iter().map(|call| call.ended).max().unwrap_or_default();
                 let is_hit =
-                    fault.kind.is_outage() || self.record.instance_of(client) == fault.instance;
+                    fault.kind.is_outage() || self.history.instance_of(client) == fault.instance;
                 is_hit
                     && last + ACTIVE_WITHIN >= fault.from
                     && last < fault.to
@@ -88,13 +88,13 @@ impl Case<'_> {
     /// Whether a key is about to be deleted because its lease's next keep-alive is overdue. A key
     /// that has just gone counts too, because the lab learns only later that its lease has expired.
     fn awaits_lease(&self, leased_keys: &LeasedKeys) -> bool {
-        let is_recent = |end: &Change| self.record.end < end.at + 2 * NOTICED_WITHIN;
+        let is_recent = |end: &Change| self.history.end < end.at + 2 * NOTICED_WITHIN;
         let open = leased_keys.all.iter().filter(|leased_key| leased_key.end.is_none_or(is_recent));
         open.filter_map(|leased_key| leased_keys.leases.get(&leased_key.put.lease)).any(|lease| {
             let due = lease.renewed.ended + lease.ttl().min(TTL_MAX) / 2;
             // Wait for up to twice the longest TTL, because a leader election extends all leases.
-            let is_lasting = self.calm.during(due..self.record.end) > 2 * TTL_MAX;
-            lease.is_kept() && lease.ttl() <= TTL_MAX && due < self.record.end && !is_lasting
+            let is_lasting = self.calm.during(due..self.history.end) > 2 * TTL_MAX;
+            lease.is_kept() && lease.ttl() <= TTL_MAX && due < self.history.end && !is_lasting
         })
     }
 }

@@ -30,7 +30,7 @@ impl Standard {
 
     /// `slow-takeover` and `long-downtime`: a figure exceeds the user's limit. Only the time in
     /// which the cluster was available counts, because no application can serve without it.
-    pub fn excesses(&self, record: &History, judgement: &Judgement) -> Vec<Finding> {
+    pub fn excesses(&self, history: &History, judgement: &Judgement) -> Vec<Finding> {
         let excess = |rule, fault: usize, figure: Ms, max: Option<Ms>| {
             let (subject, option) = match rule {
                 Rule::SlowTakeover => ("The takeover took at least", "--max-takeover-s"),
@@ -38,7 +38,7 @@ impl Standard {
             };
             let allowed = max.filter(|max| figure > *max)? as f64 / 1000.0;
             let what = format!("{subject} {}, and {option} allows {allowed} s.", seconds(figure));
-            Some(Finding::without_call(rule, "the application", record.faults[fault].from, what))
+            Some(Finding::without_call(rule, "the application", history.faults[fault].from, what))
         };
         let takeovers = measured(&judgement.failovers).filter_map(|failover| {
             excess(
@@ -56,9 +56,9 @@ impl Standard {
 
     /// Whether a figure kept its limit only because a stall of the cluster is not counted, although
     /// the fault did not touch the cluster. Such a run can neither pass nor fail.
-    pub fn is_blurred(&self, record: &History, judgement: &Judgement) -> bool {
+    pub fn is_blurred(&self, history: &History, judgement: &Judgement) -> bool {
         let spans = |range: Range<Ms>, max: Option<Ms>| max.is_some_and(|max| range.contains(&max));
-        let mut downtimes = record.faults.iter().zip(&judgement.downtimes);
+        let mut downtimes = history.faults.iter().zip(&judgement.downtimes);
         measured(&judgement.failovers)
             .any(|failover| spans(failover.took_while_served..failover.took, self.takeover_max))
             || downtimes.any(|(fault, downtime)| {

@@ -52,16 +52,16 @@ pub struct Tally {
 pub struct Usage(BTreeSet<Rule>);
 
 impl Usage {
-    pub fn of(record: &History, tally: &Tally) -> Self {
+    pub fn of(history: &History, tally: &Tally) -> Self {
         let (course, any) =
-            (&record.course, |is_use: fn(&Call) -> bool| record.calls.iter().any(is_use));
+            (&history.course, |is_use: fn(&Call) -> bool| history.calls.iter().any(is_use));
         let is_used = |rule: &Rule| match rule {
             Rule::Stalled | Rule::NeverRecovered | Rule::RetryStorm => any(Call::is_unary),
             Rule::WatchAbandoned
             | Rule::EventsSkipped
             | Rule::EventsRepeated
             | Rule::WatchStranded
-            | Rule::WatchesPiledUp => !record.watches.is_empty(),
+            | Rule::WatchesPiledUp => !history.watches.is_empty(),
             Rule::LeaseLost | Rule::KeepAliveStopped => any(|call| call.lease != 0),
             Rule::RegistrationLost | Rule::RegistrationUnleased => {
                 any(|call| call.method == Method::Put && call.lease != 0)
@@ -71,7 +71,7 @@ impl Usage {
             }
             Rule::WriteRepeated => !course.asks_read && any(|call| call.plain_write().is_some()),
             Rule::WorkStopped => !course.knows_leader() && any(|call| call.write.is_some()),
-            Rule::TwoLeaders => record.instances.len() > 1 && record.roster != Roster::Discovered,
+            Rule::TwoLeaders => history.instances.len() > 1 && history.roster != Roster::Discovered,
             Rule::WriteLost | Rule::WriteDoubled => course.asks_write,
             Rule::ReadWentBack
             | Rule::NoLeader
@@ -91,8 +91,8 @@ impl Usage {
 
 impl Tally {
     /// The reason why the run did not exercise `rule`, or `None` if it did.
-    pub fn lack(&self, rule: Rule, record: &History) -> Option<&'static str> {
-        let course = &record.course;
+    pub fn lack(&self, rule: Rule, history: &History) -> Option<&'static str> {
+        let course = &history.course;
         let (cases, lack) = match rule {
             Rule::Stalled | Rule::NeverRecovered => {
                 (self.calls, "no client read or wrote during the faults")
@@ -125,15 +125,15 @@ impl Tally {
             }
             Rule::SlowTakeover | Rule::LongDowntime => return None,
             Rule::LeaseNotReleased | Rule::NeedlessFailover => {
-                (record.needs_failover().into(), "no leader among several instances was known")
+                (history.needs_failover().into(), "no leader among several instances was known")
             }
             Rule::NotReady => {
                 ((course.asks_ready || course.asks_write).into(), "no --ready was given")
             }
             Rule::TwoLeaders if !course.asks_leads => (0, "no --leads was given"),
-            Rule::TwoLeaders if record.instances.len() < 2 => (0, "there was only one instance"),
+            Rule::TwoLeaders if history.instances.len() < 2 => (0, "there was only one instance"),
             Rule::TwoLeaders => (self.takeovers, "no instance took over"),
-            Rule::NoLeader if course.asks_leads || record.needs_failover() => return None,
+            Rule::NoLeader if course.asks_leads || history.needs_failover() => return None,
             Rule::WorkStopped => {
                 (self.regular_work, "no key was written regularly before the faults")
             }
@@ -158,9 +158,9 @@ impl Case<'_> {
     /// Explains why `fault` affected no client during `window`. Returns `None` if it may have
     /// affected a client, or if it aims at a feature that the application never uses.
     fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
-        let (mut calls, mut watches) = (self.record.calls.iter(), self.record.watches.iter());
+        let (mut calls, mut watches) = (self.history.calls.iter(), self.history.watches.iter());
         let (is_met, why) = match fault.kind {
-            Kind::Compact if self.record.watches.is_empty() => return None,
+            Kind::Compact if self.history.watches.is_empty() => return None,
             Kind::LoseReply if calls.clone().all(|call| call.write.is_none()) => return None,
             Kind::WithholdKeepAlives if calls.clone().all(|call| call.lease == 0) => return None,
             Kind::Compact => (
@@ -175,10 +175,10 @@ impl Case<'_> {
                 "no client wrote",
             ),
             Kind::LoseRequest => {
-                (self.record.lost_requests.contains_key(&fault.id), "the instance did not write")
+                (self.history.lost_requests.contains_key(&fault.id), "the instance did not write")
             }
             Kind::WithholdKeepAlives => {
-                (self.record.lease_ends.values().any(|at| window.contains(at)), "no lease ended")
+                (self.history.lease_ends.values().any(|at| window.contains(at)), "no lease ended")
             }
             Kind::Kill | Kind::Silent | Kind::ClientDelay => {
                 let uses = |member, time: Range<Ms>| {
@@ -191,10 +191,10 @@ impl Case<'_> {
                 (is_used, "no client used that member")
             }
             Kind::FreezeInstance | Kind::CutOff | Kind::Isolate => {
-                let is_own = |client| self.record.instance_of(client) == fault.instance;
+                let is_own = |client| self.history.instance_of(client) == fault.instance;
                 let renewals = calls.filter(|call| call.ttl_s > 0 && call.sent < fault.from);
                 let ends = renewals.filter(|call| is_own(&call.client)).map(|call| {
-                    self.record.lease_ends.get(&call.lease).copied().unwrap_or(Ms::MAX)
+                    self.history.lease_ends.get(&call.lease).copied().unwrap_or(Ms::MAX)
                 });
                 let first_end = ends.filter(|end| *end >= fault.from).min();
                 let is_beyond_lease = first_end.is_none_or(|end| end <= fault.to + NOTICED_WITHIN);

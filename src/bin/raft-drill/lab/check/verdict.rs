@@ -1,4 +1,4 @@
-//! The verdict of a run, as a pure function of its record.
+//! The verdict of a run, as a pure function of its history.
 
 use super::charges::Charge;
 use super::finding::Rule;
@@ -84,13 +84,13 @@ impl Verdict {
     }
 }
 
-pub fn decide(record: &History, standard: &Standard) -> Verdict {
-    let mut judgement = judge(record, standard.limit);
-    let excesses = standard.excesses(record, &judgement);
+pub fn decide(history: &History, standard: &Standard) -> Verdict {
+    let mut judgement = judge(history, standard.limit);
+    let excesses = standard.excesses(history, &judgement);
     let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
-    let charges = charges::of(record, findings, standard);
-    let (outcome, reason) = weigh(record, standard, &judgement, &charges);
-    let reason = reason.map(|why| why + remedy_of_start(record));
+    let charges = charges::of(history, findings, standard);
+    let (outcome, reason) = weigh(history, standard, &judgement, &charges);
+    let reason = reason.map(|why| why + remedy_of_start(history));
     let Judgement { tally, slowest, downtimes, takeovers, failovers, writes, mut notes, .. } =
         judgement;
     let is_silent = |rule: &&Rule| {
@@ -100,19 +100,19 @@ pub fn decide(record: &History, standard: &Standard) -> Verdict {
     let lack = |rule: Rule| match rule {
         Rule::SlowTakeover if standard.takeover_max.is_none() => Some(NO_LIMIT),
         Rule::LongDowntime if standard.downtime_max.is_none() => Some(NO_LIMIT),
-        _ => tally.lack(rule, record),
+        _ => tally.lack(rule, history),
     };
     let untested = silent.filter_map(|rule| Some((*rule, lack(*rule)?))).collect();
-    let lacks = failovers.iter().filter_map(|failover| proof::lack(record, failover));
+    let lacks = failovers.iter().filter_map(|failover| proof::lack(history, failover));
     notes.splice(..0, lacks.map(|why| format!("Not tested: a failover: {why}.")));
-    notes.extend(record.stands_alone().then(|| STANDS_ALONE.to_owned()));
+    notes.extend(history.stands_alone().then(|| STANDS_ALONE.to_owned()));
     notes.extend(
-        record.final_exit().filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")),
+        history.final_exit().filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")),
     );
     Verdict {
         outcome,
         reason,
-        summary: proof::summary(record, &failovers, writes),
+        summary: proof::summary(history, &failovers, writes),
         charges,
         tally,
         untested,
@@ -128,52 +128,52 @@ pub fn decide(record: &History, standard: &Standard) -> Verdict {
 /// The outcome and its reason. The lab's own trouble comes first, then what fails the application,
 /// and last what a pass still lacks.
 fn weigh(
-    record: &History,
+    history: &History,
     standard: &Standard,
     judgement: &Judgement,
     charges: &[Charge],
 ) -> (Outcome, Option<String>) {
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
-    let course = &record.course;
-    let is_late = |at: &&Ms| **at + standard.limit > record.end;
+    let course = &history.course;
+    let is_late = |at: &&Ms| **at + standard.limit > history.end;
     let inconclusive = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
-    if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
+    if let Some(why) = history.blind_spot.or(course.obstacle.as_deref()) {
         inconclusive(why)
-    } else if let Some(why) = harm_by_counter(record, charges) {
+    } else if let Some(why) = harm_by_counter(history, charges) {
         inconclusive(&why)
-    } else if is_harmed_by_hold(record, standard.limit) {
+    } else if is_harmed_by_hold(history, standard.limit) {
         inconclusive(HELD)
     } else if let Some(why) = &course.failure {
         (Outcome::Failed, Some(why.clone()))
-    } else if record.calls.is_empty() && !record.stands_alone() {
+    } else if history.calls.is_empty() && !history.stands_alone() {
         let why = if course.has_containers { SILENT_CONTAINERS } else { SILENT_COMMAND };
         (Outcome::Failed, Some(why.to_owned()))
-    } else if let Some(why) = record.final_exit().filter(|_| is_deserted(record)) {
+    } else if let Some(why) = history.final_exit().filter(|_| is_deserted(history)) {
         (Outcome::Failed, Some(format!("no instance is left: {why}")))
-    } else if course.needs_login && !record.calls.iter().any(is_login) {
+    } else if course.needs_login && !history.calls.iter().any(is_login) {
         inconclusive(NO_LOGIN)
     } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
         (Outcome::Failed, Some(CRASH_LOOP.to_owned()))
     } else if charges.iter().any(is_proved) {
         (Outcome::Failed, None)
-    } else if is_starved(record) {
+    } else if is_starved(history) {
         inconclusive(STARVED)
     } else if charges.iter().any(|charge| charge.fails) {
         (Outcome::Failed, None)
-    } else if let Some(why) = shortfall(record) {
+    } else if let Some(why) = shortfall(history) {
         inconclusive(&why)
     } else if let Some(why) = judgement.unsettled {
         inconclusive(why)
-    } else if let Some(why) = proof::unproved_writes(record, judgement.writes) {
+    } else if let Some(why) = proof::unproved_writes(history, judgement.writes) {
         inconclusive(&why)
     } else if let Some(why) =
-        proof::unproved_failover(record, &judgement.failovers, standard.is_strict)
+        proof::unproved_failover(history, &judgement.failovers, standard.is_strict)
     {
         inconclusive(&why)
-    } else if standard.is_blurred(record, judgement) {
+    } else if standard.is_blurred(history, judgement) {
         inconclusive(BLURRED)
-    } else if !record.stands_alone() && is_idle(record) {
-        let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
+    } else if !history.stands_alone() && is_idle(history) {
+        let is_trying = history.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
         inconclusive(if is_trying { UNRECOVERED } else { IDLE })
     } else {
         (Outcome::Passed, None)
@@ -181,9 +181,9 @@ fn weigh(
 }
 
 /// The end of the reason, if the closed networks may have kept the containers from starting.
-fn remedy_of_start(record: &History) -> &'static str {
-    let course = &record.course;
-    let never_started = record.faults.is_empty() && !course.is_interrupted;
+fn remedy_of_start(history: &History) -> &'static str {
+    let course = &history.course;
+    let never_started = history.faults.is_empty() && !course.is_interrupted;
     if course.runs_closed_copy && never_started { CLOSED_COPY } else { "" }
 }
 
@@ -191,13 +191,13 @@ fn remedy_of_start(record: &History) -> &'static str {
 /// That is the case if the application crashed or became unready just when `--change-watched`
 /// created its counter key, which the application may be unable to decode. Returns `None` if
 /// another mistake is proved.
-fn harm_by_counter(record: &History, charges: &[Charge]) -> Option<String> {
-    let key = quoted(record.course.invented_key.as_ref()?);
-    let is_early = |at: Ms| fault_at(record, at).is_some_and(|fault| fault.id == 0);
+fn harm_by_counter(history: &History, charges: &[Charge]) -> Option<String> {
+    let key = quoted(history.course.invented_key.as_ref()?);
+    let is_early = |at: Ms| fault_at(history, at).is_some_and(|fault| fault.id == 0);
     let all = || charges.iter().flat_map(Charge::with_evidence);
     let failures = || all().filter(|charge| charge.fails).map(|charge| &charge.finding);
-    let has_crashed = record.course.crashes.first().is_some_and(|at| is_early(*at));
-    let is_suspect = has_crashed && record.course.failure.is_some()
+    let has_crashed = history.course.crashes.first().is_some_and(|at| is_early(*at));
+    let is_suspect = has_crashed && history.course.failure.is_some()
         || failures().any(|finding| finding.rule == Rule::NotReady && is_early(finding.at));
     let is_only_evidence =
         failures().all(|finding| finding.rule == Rule::NotReady || finding.doubt.is_some());
@@ -210,35 +210,35 @@ fn harm_by_counter(record: &History, charges: &[Charge]) -> Option<String> {
 
 /// Whether the application never got a call through, or crashed, when the proxy had just kept a
 /// connection waiting.
-fn is_harmed_by_hold(record: &History, limit: Ms) -> bool {
-    let crash = record.course.crashes.last().filter(|_| record.course.failure.is_some());
-    record.holds.iter().any(|hold| {
-        record.calls.is_empty()
+fn is_harmed_by_hold(history: &History, limit: Ms) -> bool {
+    let crash = history.course.crashes.last().filter(|_| history.course.failure.is_some());
+    history.holds.iter().any(|hold| {
+        history.calls.is_empty()
             || crash.is_some_and(|at| (hold.start..hold.end + limit).contains(at))
     })
 }
 
 /// Describes why the schedule was not completed, or returns `None` if it was.
-fn shortfall(record: &History) -> Option<String> {
-    if let Some(fault) = record.faults.iter().find(|fault| fault.has_failed) {
+fn shortfall(history: &History) -> Option<String> {
+    if let Some(fault) = history.faults.iter().find(|fault| fault.has_failed) {
         return Some(format!("the fault {} {}", fault.title(), fault.note));
     }
-    if record.faults.is_empty() {
-        let hint = if record.needs_failover() { "" } else { OWN_FAULT };
+    if history.faults.is_empty() {
+        let hint = if history.needs_failover() { "" } else { OWN_FAULT };
         return Some(format!("{NO_FAULT}{hint}"));
     }
-    if let Some((kind, why)) = record.course.skipped {
+    if let Some((kind, why)) = history.course.skipped {
         return Some(format!("the fault {} of --scenario was skipped: {why}", kind.name()));
     }
     let (played, planned) =
-        (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
-    let cause = record.final_exit().map_or_default(|why| format!(", because {why}"));
+        (history.faults.iter().filter(|fault| fault.ended).count(), history.course.planned);
+    let cause = history.final_exit().map_or_default(|why| format!(", because {why}"));
     (played < planned).then(|| format!("only {played} of {planned} faults were played{cause}"))
 }
 
 /// Whether all containers have exited for good.
-fn is_deserted(record: &History) -> bool {
-    record.instances.iter().all(|instance| instance.final_exit.is_some())
+fn is_deserted(history: &History) -> bool {
+    history.instances.iter().all(|instance| instance.final_exit.is_some())
 }
 
 /// Whether the application was too idle to be judged. This holds in two cases:
@@ -246,15 +246,15 @@ fn is_deserted(record: &History) -> bool {
 /// - It received no response or event after the first fault began.
 /// - In the second half of the fault period, it received none and had no open watch. A response
 ///   just before the end counts, because the exit of a short test may take half of that period.
-fn is_idle(record: &History) -> bool {
-    let begin = record.faults.first().map_or(record.end, |fault| fault.from);
-    let middle = begin.midpoint(record.end);
-    let answers = record.calls.iter().filter(|call: &&Call| call.is_served() && !is_login(call));
-    let events = record.watches.iter().flat_map(|watch| &watch.delivered);
+fn is_idle(history: &History) -> bool {
+    let begin = history.faults.first().map_or(history.end, |fault| fault.from);
+    let middle = begin.midpoint(history.end);
+    let answers = history.calls.iter().filter(|call: &&Call| call.is_served() && !is_login(call));
+    let events = history.watches.iter().flat_map(|watch| &watch.delivered);
     let times = answers.map(|call| call.ended).chain(events.map(|(_, at)| *at));
-    let latest = times.filter(|at| *at < record.end).max().unwrap_or_default();
-    let is_watching = record.watches.iter().any(|watch| watch.ended >= middle);
-    latest < begin || latest < middle && latest + IDLE_AFTER < record.end && !is_watching
+    let latest = times.filter(|at| *at < history.end).max().unwrap_or_default();
+    let is_watching = history.watches.iter().any(|watch| watch.ended >= middle);
+    latest < begin || latest < middle && latest + IDLE_AFTER < history.end && !is_watching
 }
 
 #[cfg(test)]
@@ -267,20 +267,20 @@ mod tests {
     use crate::lab::history::traffic::{Ending, Method};
 
     fn busy() -> History {
-        let mut record = record(Kind::Reset);
-        record.course.planned = 1;
-        record.calls = (0..60).map(|s| read(s * 1000)).collect();
-        record
+        let mut history = record(Kind::Reset);
+        history.course.planned = 1;
+        history.calls = (0..60).map(|s| read(s * 1000)).collect();
+        history
     }
 
-    fn die(record: &mut History) {
-        record.calls.truncate(10);
-        record.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
+    fn die(history: &mut History) {
+        history.calls.truncate(10);
+        history.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
     }
 
-    fn repeat_events(record: &mut History) {
-        record.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
-        record.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
+    fn repeat_events(history: &mut History) {
+        history.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
+        history.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
     }
 
     /// A label, an edit to a passing record, the expected outcomes without and with `--strict`,
@@ -289,10 +289,10 @@ mod tests {
 
     fn check_outcomes(rows: &[Row]) {
         for &(name, change, outcomes, reason) in rows {
-            let mut record = busy();
-            change(&mut record);
+            let mut history = busy();
+            change(&mut history);
             for (is_strict, outcome) in [false, true].into_iter().zip(outcomes) {
-                let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
+                let verdict = decide(&history, &Standard { is_strict, ..Standard::default() });
                 assert_eq!(verdict.outcome, outcome, "{name}, strict: {is_strict}");
                 assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
                 assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
@@ -367,10 +367,10 @@ mod tests {
     #[test]
     fn closed_copy_that_does_not_start_names_the_option() {
         let names_option = |change: fn(&mut History)| {
-            let mut record = History::default();
-            record.course.runs_closed_copy = true;
-            change(&mut record);
-            decide(&record, &Standard::default()).reason.unwrap().contains("--allow-network")
+            let mut history = History::default();
+            history.course.runs_closed_copy = true;
+            change(&mut history);
+            decide(&history, &Standard::default()).reason.unwrap().contains("--allow-network")
         };
         assert!(names_option(|_| {}), "the containers are silent");
         assert!(names_option(|r| r.course.obstacle = Some("a container has exited".into())));
@@ -424,10 +424,10 @@ mod tests {
 
     #[test]
     fn application_is_not_failed_for_a_connection_that_the_proxy_held() {
-        fn crash_after_hold(record: &mut History, at: Ms) {
-            record.add_hold(1000..3800);
-            record.course.crashes = vec![at];
-            record.course.failure = Some("exit".into());
+        fn crash_after_hold(history: &mut History, at: Ms) {
+            history.add_hold(1000..3800);
+            history.course.crashes = vec![at];
+            history.course.failure = Some("exit".into());
         }
         check_outcomes(&[
             ("a crash at once", |r| crash_after_hold(r, 3000), [Inconclusive; 2], "too busy"),
@@ -450,29 +450,31 @@ mod tests {
         for (invented, crash, outcome) in
             [(true, 10_500, Inconclusive), (true, 40_500, Failed), (false, 10_500, Failed)]
         {
-            let mut record = busy();
-            record.faults.push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 40_000, 40_100) });
-            record.course.invented_key = invented.then(|| b"a/raft-drill-lab".to_vec());
-            record.course.crashes = vec![crash];
-            record.course.failure = Some("exit".into());
-            assert_eq!(decide(&record, &Standard::default()).outcome, outcome, "{crash}");
+            let mut history = busy();
+            history
+                .faults
+                .push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 40_000, 40_100) });
+            history.course.invented_key = invented.then(|| b"a/raft-drill-lab".to_vec());
+            history.course.crashes = vec![crash];
+            history.course.failure = Some("exit".into());
+            assert_eq!(decide(&history, &Standard::default()).outcome, outcome, "{crash}");
         }
     }
 
     #[test]
     fn verdict_says_that_the_run_was_too_short_when_a_client_had_no_time_to_recover() {
-        let mut record = History { end: 14_000, ..busy() };
-        die(&mut record);
-        assert_eq!(decide(&record, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
+        let mut history = History { end: 14_000, ..busy() };
+        die(&mut history);
+        assert_eq!(decide(&history, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
     }
 
     #[test]
     fn warning_fails_a_strict_lab_run_unless_its_rule_is_tolerated() {
-        let mut record = busy();
-        repeat_events(&mut record);
+        let mut history = busy();
+        repeat_events(&mut history);
         let outcome = |rule| {
             decide(
-                &record,
+                &history,
                 &Standard { tolerated: vec![rule], is_strict: true, ..Standard::default() },
             )
             .outcome
@@ -482,14 +484,14 @@ mod tests {
 
     #[test]
     fn verdict_lists_a_rule_as_untested_when_no_client_traffic_exercised_it() {
-        let tested = |record: &History| {
-            let verdict = decide(record, &Standard::default());
+        let tested = |history: &History| {
+            let verdict = decide(history, &Standard::default());
             let rules = Rule::value_variants().iter().copied();
             rules.filter(|rule| !verdict.untested.contains_key(rule)).collect::<Vec<_>>()
         };
-        let mut record = busy();
-        assert_eq!(tested(&record), [Rule::Stalled, Rule::NeverRecovered]);
-        repeat_events(&mut record);
+        let mut history = busy();
+        assert_eq!(tested(&history), [Rule::Stalled, Rule::NeverRecovered]);
+        repeat_events(&mut history);
         let of_watches = [
             Rule::WatchAbandoned,
             Rule::EventsSkipped,
@@ -497,6 +499,6 @@ mod tests {
             Rule::RetryStorm,
             Rule::WatchesPiledUp,
         ];
-        assert_eq!(tested(&record)[2..], of_watches);
+        assert_eq!(tested(&history)[2..], of_watches);
     }
 }

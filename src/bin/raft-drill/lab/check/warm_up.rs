@@ -38,22 +38,22 @@ pub enum Awaited {
 
 impl Awaited {
     /// The text that completes the message "The faults wait for ...".
-    pub fn describe(self, record: &History) -> String {
+    pub fn describe(self, history: &History) -> String {
         let latest = |of: fn(&Instance) -> &Answers| {
             let answer = |(id, instance)| {
                 format!(
                     "for {}, the probe {}",
-                    record.name_of(id),
+                    history.name_of(id),
                     of(instance).wording_at(Ms::MAX)
                 )
             };
-            record.numbered().map(answer).collect::<Vec<_>>().join("; ")
+            history.numbered().map(answer).collect::<Vec<_>>().join("; ")
         };
         match self {
             Self::Ready => format!("--ready: {}", latest(|instance| &instance.ready)),
             Self::Request => "a request to ETCD_ENDPOINTS".to_owned(),
             Self::Instance(id) => {
-                let mut clients = record.clients.values().map(|at| &record.processes[*at]);
+                let mut clients = history.clients.values().map(|at| &history.processes[*at]);
                 let unassigned =
                     clients.find(|process| process.instance.is_none() && process.ended.is_none());
                 let hint = unassigned.map(|process| {
@@ -64,13 +64,13 @@ impl Awaited {
             Self::Leader => {
                 format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
             }
-            Self::Acknowledgement if record.ledger.refusals.is_empty() => {
+            Self::Acknowledgement if history.ledger.refusals.is_empty() => {
                 "--write to answer".into()
             }
             Self::Acknowledgement => {
-                let refusals = record.ledger.refusals.iter();
+                let refusals = history.ledger.refusals.iter();
                 let refusal =
-                    |(id, why): (&InstanceId, _)| format!("for {}, it {why}", record.name_of(*id));
+                    |(id, why): (&InstanceId, _)| format!("for {}, it {why}", history.name_of(*id));
                 format!(
                     "--write to succeed: {}",
                     refusals.map(refusal).collect::<Vec<_>>().join("; ")
@@ -86,60 +86,61 @@ impl Awaited {
 
 /// The condition that the first fault still waits for. `None` once the application is up or a fault
 /// has begun.
-pub fn awaited(record: &History, now: Ms) -> Option<Awaited> {
-    let course = &record.course;
+pub fn awaited(history: &History, now: Ms) -> Option<Awaited> {
+    let course = &history.course;
     let first_ready =
-        record.instances.iter().filter_map(|instance| instance.ready.first_yes(0)).min();
+        history.instances.iter().filter_map(|instance| instance.ready.first_yes(0)).min();
     let has_joined =
-        |instance: &Instance| instance.lives.iter().any(|life| record.joined(life).is_some());
-    let is_counted = matches!(record.roster, Roster::Started | Roster::Declared);
-    let absent = record.numbered().find(|(_, instance)| is_counted && !has_joined(instance));
+        |instance: &Instance| instance.lives.iter().any(|life| history.joined(life).is_some());
+    let is_counted = matches!(history.roster, Roster::Started | Roster::Declared);
+    let absent = history.numbered().find(|(_, instance)| is_counted && !has_joined(instance));
     let may_follow =
-        record.instances.len() > 1 && first_ready.is_some_and(|at| now < at + ALL_READY_WITHIN);
-    let late = record
+        history.instances.len() > 1 && first_ready.is_some_and(|at| now < at + ALL_READY_WITHIN);
+    let late = history
         .numbered()
         .find(|(_, instance)| may_follow && instance.ready.latest() != Some(Answer::Yes));
-    if !record.faults.is_empty() {
+    if !history.faults.is_empty() {
         None
     } else if course.asks_ready && first_ready.is_none() {
         Some(Awaited::Ready)
-    } else if !record.has_traffic() && !record.may_stand_alone() {
+    } else if !history.has_traffic() && !history.may_stand_alone() {
         Some(Awaited::Request)
     } else if let Some((id, _)) = absent {
         Some(Awaited::Instance(id))
-    } else if course.asks_leads && !record.instances.iter().any(Instance::leads_now) {
+    } else if course.asks_leads && !history.instances.iter().any(Instance::leads_now) {
         Some(Awaited::Leader)
     } else if course.asks_read
-        && record.ledger.audits.is_empty()
-        && record.ledger.has_served_since(0)
+        && history.ledger.audits.is_empty()
+        && history.ledger.has_served_since(0)
     {
         Some(Awaited::Audit)
-    } else if course.asks_write && record.ledger.acknowledgers(now).is_empty() {
+    } else if course.asks_write && history.ledger.acknowledgers(now).is_empty() {
         Some(Awaited::Acknowledgement)
     } else if let Some((id, _)) = late {
         Some(Awaited::AllReady(id))
-    } else if !record.has_traffic() {
-        (now < up_since(record) + GROWTH_MAX).then_some(Awaited::LateRequest)
+    } else if !history.has_traffic() {
+        (now < up_since(history) + GROWTH_MAX).then_some(Awaited::LateRequest)
     } else {
-        (!is_steady(record, now)).then_some(Awaited::SteadyTraffic)
+        (!is_steady(history, now)).then_some(Awaited::SteadyTraffic)
     }
 }
 
 /// When the application had started, and each of its probes had first succeeded.
-fn up_since(record: &History) -> Ms {
-    let of_instances = record.instances.iter().flat_map(|instance| {
+fn up_since(history: &History) -> Ms {
+    let of_instances = history.instances.iter().flat_map(|instance| {
         [instance.lives.first().map(|life| life.began), instance.ready.first_yes(0)]
     });
-    let led = record.instances.iter().filter_map(|instance| instance.leads.first_yes(0)).min();
-    let acknowledged = record.ledger.acknowledgements(0).map(|(at, _)| at).min();
+    let led = history.instances.iter().filter_map(|instance| instance.leads.first_yes(0)).min();
+    let acknowledged = history.ledger.acknowledgements(0).map(|(at, _)| at).min();
     of_instances.chain([led, acknowledged]).flatten().max().unwrap_or_default()
 }
 
-fn is_steady(record: &History, now: Ms) -> bool {
-    let clients: Vec<&Process> = record.clients.values().map(|at| &record.processes[*at]).collect();
+fn is_steady(history: &History, now: Ms) -> bool {
+    let clients: Vec<&Process> =
+        history.clients.values().map(|at| &history.processes[*at]).collect();
     let first = clients.iter().map(|process| process.began).min().unwrap_or_default();
     let last_instance =
-        record.instances.iter().filter_map(|instance| instance.lives.first()?.served).max();
+        history.instances.iter().filter_map(|instance| instance.lives.first()?.served).max();
     if now >= last_instance.unwrap_or(first) + STEADY_WITHIN {
         return true;
     }
@@ -150,23 +151,23 @@ fn is_steady(record: &History, now: Ms) -> bool {
     let oldest = clients.iter().filter(stays).map(|process| process.began).min();
     // An application that runs short commands in a loop also counts as started. It has no
     // long-running process, but keeps calling for longer than a setup script does.
-    let calls: Times = record.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
+    let calls: Times = history.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
     let looping = calls.spans().find(|span| span.contains(&now) && span.start + 2 * QUIET <= now);
     let since = oldest.filter(|began| began + QUIET <= now).or(looping.map(|span| span.start));
     let Some(since) = since.map(|since| since.max(last_instance.unwrap_or_default())) else {
         return false;
     };
-    now >= since + GROWTH_MAX || now >= since + QUIET && !is_growing(record, now)
+    now >= since + GROWTH_MAX || now >= since + QUIET && !is_growing(history, now)
 }
 
 /// Whether the application's traffic is still ramping up. Either a watch of new keys has just
 /// begun, or a recently written key pattern has too few writes yet to count as regular.
-fn is_growing(record: &History, now: Ms) -> bool {
-    let watches = || record.watches.iter().chain(record.open_watches.values());
+fn is_growing(history: &History, now: Ms) -> bool {
+    let watches = || history.watches.iter().chain(history.open_watches.values());
     let old: BTreeSet<_> =
         watches().filter(|watch| watch.requested + QUIET <= now).map(|watch| &watch.keys).collect();
     let mut writes: BTreeMap<Vec<u8>, Vec<Ms>> = BTreeMap::new();
-    for call in record.calls.iter().filter(|call| call.applied_write().is_some()) {
+    for call in history.calls.iter().filter(|call| call.applied_write().is_some()) {
         writes.entry(key_pattern(&call.key)).or_default().push(call.ended);
     }
     let is_young =

@@ -16,13 +16,13 @@ const LEASE_MIN: Ms = 30_000;
 const DATA_LEASE_MAX: Ms = 120_000;
 
 /// The recovery timeout `limit`, plus the longest lease, which counts as at least `LEASE_MIN`.
-pub fn allowance(record: &History, limit: Ms) -> Ms {
+pub fn allowance(history: &History, limit: Ms) -> Ms {
     let holds =
         |method: Method| matches!(method, Method::KeepAlive | Method::Txn) || method.queues();
-    let calls = record.calls.iter().chain(record.open_calls.values());
+    let calls = history.calls.iter().chain(history.open_calls.values());
     let held: BTreeSet<i64> =
         calls.filter(|call| holds(call.method)).map(|call| call.lease).collect();
-    let ttls = record.calls.iter().filter_map(|call| {
+    let ttls = history.calls.iter().filter_map(|call| {
         let ttl = Ms::try_from(call.ttl_s).ok()?.saturating_mul(1000);
         (ttl <= DATA_LEASE_MAX || held.contains(&call.lease)).then_some(ttl)
     });
@@ -47,8 +47,8 @@ mod tests {
                 let call = Call { lease: ttl_s, method, ..Call::default() };
                 [Call { ttl_s, method: Method::Grant, ..call.clone() }, call]
             });
-            let record = History { calls: calls.collect(), ..History::default() };
-            assert_eq!(allowance(&record, 11_000), expected, "{name}");
+            let history = History { calls: calls.collect(), ..History::default() };
+            assert_eq!(allowance(&history, 11_000), expected, "{name}");
         }
     }
 }

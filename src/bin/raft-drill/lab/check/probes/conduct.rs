@@ -29,13 +29,13 @@ pub struct Conduct {
 }
 
 impl Conduct {
-    pub fn of_all(record: &History, end: Ms) -> Vec<Self> {
-        record.numbered().map(|(id, instance)| Self::new(record, id, instance, end)).collect()
+    pub fn of_all(history: &History, end: Ms) -> Vec<Self> {
+        history.numbered().map(|(id, instance)| Self::new(history, id, instance, end)).collect()
     }
 
-    fn new(record: &History, id: InstanceId, instance: &Instance, end: Ms) -> Self {
+    fn new(history: &History, id: InstanceId, instance: &Instance, end: Ms) -> Self {
         let faults_of = |kind| {
-            record
+            history
                 .faults
                 .iter()
                 .filter(move |fault| fault.kind == kind && fault.instance == Some(id))
@@ -50,7 +50,7 @@ impl Conduct {
         let acting = running.without(&full_freezes().map(time).collect());
         let doubtful = full_freezes().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
         let cut_off = faults_of(Kind::CutOff).chain(faults_of(Kind::Isolate)).map(time).collect();
-        let starting = starts(record, instance).collect();
+        let starting = starts(history, instance).collect();
 
         let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
         // Cut each period of leadership off at the instance's exit. Later positive answers are
@@ -64,7 +64,7 @@ impl Conduct {
         Self {
             able: running.without(&frozen).without(&cut_off).without(&starting),
             ready: acting.and(&instance.ready.times(Answer::Yes, end).collect()),
-            leading: acting.and(&said(Answer::Yes)).without(&backdated(record, instance)),
+            leading: acting.and(&said(Answer::Yes)).without(&backdated(history, instance)),
             proved_leading: proved.collect::<Times>().without(&doubtful),
             not_leading: Times::union([&said(Answer::No), &unable]),
             running,
@@ -76,10 +76,10 @@ impl Conduct {
 
 /// The times before a fault that a first "yes" of `--leads` covers only because its probe was in
 /// flight. Such a leadership counts from the fault, because a handover can be faster than a probe.
-fn backdated(record: &History, instance: &Instance) -> Times {
+fn backdated(history: &History, instance: &Instance) -> Times {
     let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
     yes.filter_map(|Period { first, .. }| {
-        let fault = record.faults.iter().rfind(|fault| fault.from <= first.end)?;
+        let fault = history.faults.iter().rfind(|fault| fault.from <= first.end)?;
         (first.start < fault.from).then_some(first.start..fault.from)
     })
     .collect()
@@ -87,15 +87,15 @@ fn backdated(record: &History, instance: &Instance) -> Times {
 
 /// For each restart of the instance, the time span in which it was starting up. No span is longer
 /// than the instance's first startup.
-pub fn starts(record: &History, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
-    let first_fault = record.faults.first().map_or(Ms::MAX, |fault| fault.from);
+pub fn starts(history: &History, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
+    let first_fault = history.faults.first().map_or(Ms::MAX, |fault| fault.from);
     let is_asked = instance.ready.first_yes(0).is_some_and(|at| at < first_fault);
     let up = move |life: &Life| {
         let ready = instance.ready.first_yes(life.began).filter(|_| is_asked);
-        let joined = record.joined(life);
+        let joined = history.joined(life);
         if is_asked { ready.zip(joined).map(|(a, b)| a.max(b)) } else { joined }
     };
-    let first = instance.lives.first().filter(|_| record.roster == Roster::Started);
+    let first = instance.lives.first().filter(|_| history.roster == Roster::Started);
     let usual = first.and_then(|life| Some(up(life)? - life.began)).unwrap_or_default();
     let start = move |life: &Life| life.began..up(life).unwrap_or(Ms::MAX).min(life.began + usual);
     instance.lives.iter().skip(1).map(start)

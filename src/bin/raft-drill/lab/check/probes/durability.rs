@@ -46,8 +46,8 @@ pub struct Writes {
 }
 
 impl Writes {
-    pub fn of(record: &History) -> Self {
-        let ledger = &record.ledger;
+    pub fn of(history: &History) -> Self {
+        let ledger = &history.ledger;
         let is_checked = ledger.audits.last().is_some_and(|audit| !audit.has_failed());
         let count = |is_wanted: &dyn Fn(&Entry) -> bool| {
             ledger.entries.iter().filter(|entry| is_wanted(entry)).count()
@@ -69,7 +69,7 @@ impl Writes {
 /// another leader has shown the number since, that is a warning.
 ///
 /// `write-doubled`: a number that the lab sent once is stored twice.
-pub fn findings(record: &History, writes: Writes) -> impl Iterator<Item = Finding> {
+pub fn findings(history: &History, writes: Writes) -> impl Iterator<Item = Finding> {
     let [all, lost, doubled, returned] =
         [writes.acknowledged, writes.lost, writes.doubled, writes.returned].map(thousands);
     let of_lost = format!("--read lacks {lost} of {all} acknowledged numbers.");
@@ -80,40 +80,40 @@ pub fn findings(record: &History, writes: Writes) -> impl Iterator<Item = Findin
     );
     let of_returned = (writes.lost == 0).then_some((Harm::Returned, of_returned));
     let all = [(Harm::Lost, of_lost), (Harm::Doubled, of_doubled)].into_iter().chain(of_returned);
-    all.filter_map(|(harm, summary)| finding(record, harm, summary))
+    all.filter_map(|(harm, summary)| finding(history, harm, summary))
 }
 
 /// The fault that harmed `entry`: the first that was still to come or in effect, among those that
 /// began between the audit with the index `audit` and the successful audit before it.
-fn cause<'r>(record: &'r History, entry: &Entry, audit: usize) -> Option<&'r Fault> {
-    let audits = &record.ledger.audits;
+fn cause<'r>(history: &'r History, entry: &Entry, audit: usize) -> Option<&'r Fault> {
+    let audits = &history.ledger.audits;
     let previous = audits[..audit].iter().rfind(|audit| !audit.has_failed());
     let between = previous.map_or(0, |audit| audit.began)..audits[audit].began;
-    let mut faults = record.faults.iter().filter(|fault| between.contains(&fault.from));
-    faults.find(|fault| entry.sent <= fault.to + AFTER_FAULT).or(fault_at(record, between.end))
+    let mut faults = history.faults.iter().filter(|fault| between.contains(&fault.from));
+    faults.find(|fault| entry.sent <= fault.to + AFTER_FAULT).or(fault_at(history, between.end))
 }
 
 /// One finding for all numbers that suffered `harm`, with a sentence for each fault and instance.
-fn finding(record: &History, harm: Harm, summary: String) -> Option<Finding> {
+fn finding(history: &History, harm: Harm, summary: String) -> Option<Finding> {
     let mut groups = BTreeMap::<(Option<usize>, InstanceId), Vec<&Entry>>::new();
-    for entry in &record.ledger.entries {
+    for entry in &history.ledger.entries {
         if let Some(audit) = harm.since(entry) {
-            let fault = cause(record, entry, audit).map(|fault| fault.id);
+            let fault = cause(history, entry, audit).map(|fault| fault.id);
             groups.entry((fault, entry.instance)).or_default().push(entry);
         }
     }
     let ((first_fault, _), first) = groups.first_key_value()?;
-    let at = first_fault.map_or(first[0].sent, |id| first[0].sent.max(record.faults[id].from));
+    let at = first_fault.map_or(first[0].sent, |id| first[0].sent.max(history.faults[id].from));
     let sentences = groups.iter().take(GROUPS_SHOWN).map(|((fault, instance), entries)| {
         let when = fault.map_or("Before the first fault".to_owned(), |id| {
-            format!("At fault {}, {}", id + 1, record.faults[id].title())
+            format!("At fault {}, {}", id + 1, history.faults[id].title())
         });
         let is_acknowledged = entries.iter().all(|entry| entry.acknowledged().is_some());
         let how = if is_acknowledged { "acknowledged by" } else { "sent to" };
         let numbers = entries.iter().take(NUMBERS_SHOWN).map(|entry| entry.number.to_string());
         let more = (entries.len() > NUMBERS_SHOWN).then(|| "…".to_owned());
         let numbers = numbers.chain(more).collect::<Vec<_>>().join(", ");
-        let (count, name) = (thousands(entries.len()), record.name_of(*instance));
+        let (count, name) = (thousands(entries.len()), history.name_of(*instance));
         format!("{when}: {count}, {how} {name} ({numbers}).")
     });
     let hint = first_fault.is_none().then(|| {
@@ -123,7 +123,7 @@ fn finding(record: &History, harm: Harm, summary: String) -> Option<Finding> {
     });
     let what = [summary].into_iter().chain(sentences).chain(hint).collect::<Vec<_>>().join(" ");
     let instances: BTreeSet<InstanceId> = groups.keys().map(|(_, id)| *id).collect();
-    let names: Vec<String> = instances.into_iter().map(|id| record.name_of(id)).collect();
+    let names: Vec<String> = instances.into_iter().map(|id| history.name_of(id)).collect();
     let (rule, doubt) = match harm {
         Harm::Lost => (Rule::WriteLost, None),
         Harm::Doubled => (Rule::WriteDoubled, None),

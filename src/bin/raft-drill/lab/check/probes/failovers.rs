@@ -54,7 +54,7 @@ impl Lack {
 
 impl Inquiry<'_, '_> {
     pub fn failovers(&self) -> Vec<Failover> {
-        let windows = self.case.windows().filter(|_| self.case.record.needs_failover());
+        let windows = self.case.windows().filter(|_| self.case.history.needs_failover());
         windows.filter_map(|(fault, window)| self.failover(fault, &window)).collect()
     }
 
@@ -77,12 +77,12 @@ impl Inquiry<'_, '_> {
 
     /// The instances that led just before `at`.
     fn leaders_before(&self, at: Ms) -> Vec<InstanceId> {
-        let record = self.case.record;
-        if !record.course.asks_leads {
-            return record.ledger.acknowledgers(at).into_iter().collect();
+        let history = self.case.history;
+        if !history.course.asks_leads {
+            return history.ledger.acknowledgers(at).into_iter().collect();
         }
         let led = |id: &InstanceId| was(&self.conducts[id.index()].leading, at);
-        record.numbered().map(|(id, _)| id).filter(led).collect()
+        history.numbered().map(|(id, _)| id).filter(led).collect()
     }
 
     /// The one instance that is known to have led just before `at`.
@@ -96,24 +96,24 @@ impl Inquiry<'_, '_> {
 
     /// Whether the instances share the writes, so that an acknowledgement does not show a leader.
     fn is_shared(&self, at: Ms) -> bool {
-        !self.case.record.course.asks_leads && self.leaders_before(at).len() > 1
+        !self.case.history.course.asks_leads && self.leaders_before(at).len() > 1
     }
 
     /// The tenures of the lock that elects the leader at `at`, each with its instance, from the
     /// current tenure on. Such a lock is a queue, or a key that another instance has asked for.
     fn election(&self, at: Ms) -> Option<Vec<(Ms, InstanceId)>> {
-        let record = self.case.record;
-        let holder = |tenure: &Tenure| record.instance_of(&tenure.lease.renewed.client);
+        let history = self.case.history;
+        let holder = |tenure: &Tenure| history.instance_of(&tenure.lease.renewed.client);
         let is_contested = |tenure: &Tenure| {
             let mut calls =
-                record.calls.iter().filter(|call| call.key == tenure.leased_key.put.key);
+                history.calls.iter().filter(|call| call.key == tenure.leased_key.put.key);
             tenure.leased_key.is_queued
-                || calls.any(|call| record.instance_of(&call.client) != holder(tenure))
+                || calls.any(|call| history.instance_of(&call.client) != holder(tenure))
         };
         let elects = |tenure: &Tenure| {
             tenure.time().contains(&at) && tenure.start.at + REIGN_MIN <= at && is_contested(tenure)
         };
-        locks(record, self.leased_keys).filter(|(is_known, _)| *is_known).find_map(
+        locks(history, self.leased_keys).filter(|(is_known, _)| *is_known).find_map(
             |(_, tenures)| {
                 let since = &tenures[tenures.iter().position(elects)?..];
                 since.iter().map(|tenure| Some((tenure.start.at, holder(tenure)?))).collect()
@@ -147,9 +147,9 @@ impl Inquiry<'_, '_> {
 
     /// When which instance other than `old` first took over during `window`.
     pub fn successor(&self, old: InstanceId, window: &Range<Ms>) -> Option<(Ms, InstanceId)> {
-        let ledger = &self.case.record.ledger;
+        let ledger = &self.case.history.ledger;
         let is_successor = |(at, id): &(Ms, InstanceId)| window.contains(at) && *id != old;
-        if self.case.record.course.asks_leads {
+        if self.case.history.course.asks_leads {
             self.new_leaderships(window).filter(is_successor).min()
         } else if !self.is_shared(window.start) {
             ledger.acknowledgements(window.start).filter(is_successor).min()
@@ -170,17 +170,17 @@ impl Inquiry<'_, '_> {
         let old = self.sole_leader(fault.from).or(target);
         let successor = old.and_then(|old| self.successor(old, window));
         let is_vacant =
-            self.case.record.course.asks_write && self.leaders_before(window.end).is_empty();
+            self.case.history.course.asks_write && self.leaders_before(window.end).is_empty();
         let takeover = successor.map(|(at, id)| Takeover::By(id, at - window.start));
         takeover.or(is_vacant.then_some(Takeover::Never))
     }
 
     fn has_standby(&self, old: InstanceId, at: Ms) -> bool {
-        let record = self.case.record;
-        let must_be_ready = are_standbys_ready(record, &self.conducts);
-        record.numbered().filter(|(id, _)| *id != old).any(|(id, instance)| {
+        let history = self.case.history;
+        let must_be_ready = are_standbys_ready(history, &self.conducts);
+        history.numbered().filter(|(id, _)| *id != old).any(|(id, instance)| {
             let conduct = &self.conducts[id.index()];
-            let joined = instance.life_at(at).and_then(|life| record.joined(life));
+            let joined = instance.life_at(at).and_then(|life| history.joined(life));
             joined.is_some_and(|joined| joined <= at)
                 && was(&conduct.able, at)
                 && (!must_be_ready || was(&conduct.ready, at))
@@ -190,17 +190,17 @@ impl Inquiry<'_, '_> {
     /// When the instance was first known not to lead since `since`: it said no, or it was dead or
     /// wholly frozen. An answer counts from its arrival, because a probe may hang for long.
     pub fn abdication(&self, id: InstanceId, since: Ms) -> Option<Ms> {
-        let record = self.case.record;
-        let mut periods = record.instances[id.index()].leads.periods.iter();
+        let history = self.case.history;
+        let mut periods = history.instances[id.index()].leads.periods.iter();
         let denial = periods.find(|period| period.answer == Answer::No && period.last.end >= since);
         let denied = denial.map(|period| period.first.end.max(since));
-        denied.into_iter().chain(self.gone_at(id, &(since..record.end))).min()
+        denied.into_iter().chain(self.gone_at(id, &(since..history.end))).min()
     }
 
     /// Whether the lab knows what the `old` leader did after the `takeover`: it stopped in time, it
     /// said that it still led, which `two-leaders` judges, or an audit has checked its work.
     fn has_stopped(&self, old: InstanceId, fault: &Fault, takeover: Ms) -> bool {
-        let mut audits = self.case.record.ledger.audits.iter();
+        let mut audits = self.case.history.ledger.audits.iter();
         audits.any(|audit| audit.began >= fault.to && !audit.has_failed())
             || self.abdication(old, fault.from).is_some_and(|at| {
                 let unknown = Times::from(takeover..at);
@@ -210,7 +210,7 @@ impl Inquiry<'_, '_> {
 
     /// The longest time of `window` in which no instance was known to lead.
     fn longest_vacancy(&self, window: &Range<Ms>) -> Range<Ms> {
-        let vacancies = if self.case.record.course.asks_leads {
+        let vacancies = if self.case.history.course.asks_leads {
             self.leaderless_periods().into_iter().map(|Gap { time, .. }| time).collect()
         } else {
             self.pauses.clone()

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 impl<'r> Inquiry<'_, 'r> {
     pub fn handover_warnings(&self) -> Vec<Finding> {
-        let windows = self.case.windows().filter(|_| self.case.record.needs_failover());
+        let windows = self.case.windows().filter(|_| self.case.history.needs_failover());
         let warning = |(fault, window): (&Fault, Range<Ms>)| {
             let old = self.sole_leader(fault.from)?;
             if fault.kind == Kind::StopInstance && fault.hits(old) {
@@ -24,10 +24,10 @@ impl<'r> Inquiry<'_, 'r> {
 
     /// The keys that had a lease of the instance at `at`.
     fn keys_of(&self, id: InstanceId, at: Ms) -> impl Iterator<Item = &LeasedKey<'r>> {
-        let record = self.case.record;
+        let history = self.case.history;
         self.leased_keys.all.iter().filter(move |key| {
-            let owner = self.leased_keys.owner(key).and_then(|client| record.instance_of(client));
-            owner == Some(id) && key.time(record.end).contains(&at)
+            let owner = self.leased_keys.owner(key).and_then(|client| history.instance_of(client));
+            owner == Some(id) && key.time(history.end).contains(&at)
         })
     }
 
@@ -41,7 +41,7 @@ impl<'r> Inquiry<'_, 'r> {
     /// in a queue, or a key that another instance then puts. `time` ends with the takeover.
     fn unreleased(&self, old: InstanceId, time: Range<Ms>) -> Option<Finding> {
         let is_lock = |key: &LeasedKey| {
-            let others = self.case.record.numbered().filter(|(id, _)| *id != old);
+            let others = self.case.history.numbered().filter(|(id, _)| *id != old);
             let mut taken = others.flat_map(|(id, _)| self.keys_of(id, time.end + NOTICED_WITHIN));
             key.is_queued || taken.any(|other| other.put.key == key.put.key)
         };
@@ -50,7 +50,7 @@ impl<'r> Inquiry<'_, 'r> {
         };
         let key = self.keys_of(old, time.start).filter(is_awaited).find(|key| is_lock(key))?;
         let has_stayed = self
-            .gone_at(old, &(time.start..self.case.record.end))
+            .gone_at(old, &(time.start..self.case.history.end))
             .is_none_or(|at| at >= time.start + self.case.limit);
         let how = if has_stayed { "did not exit within the recovery timeout, and " } else { "" };
         let what = format!(
@@ -66,7 +66,7 @@ impl<'r> Inquiry<'_, 'r> {
     /// `needless-failover`: at a fault of one member, the leader gives up while each of its leases
     /// has more than a third of its time left. Kubernetes' election gives up with a third left.
     fn needless(&self, old: InstanceId, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
-        let record = self.case.record;
+        let history = self.case.history;
         // Leadership that moves even without faults proves nothing, as with a lock for each job.
         let terms = self.new_leaderships(&(0..self.case.first_fault())).count();
         fault.member.filter(|_| terms <= 1)?;
@@ -89,7 +89,8 @@ impl<'r> Inquiry<'_, 'r> {
             "The leader gave up at a fault of one member, although its lease had {} left.",
             seconds(left)
         );
-        let finding = Finding::without_call(Rule::NeedlessFailover, &record.name_of(old), at, what);
+        let finding =
+            Finding::without_call(Rule::NeedlessFailover, &history.name_of(old), at, what);
         let takeover = self.successor(old, window).map(|(at, _)| at);
         let loss = keys.iter().filter_map(|key| Some(key.end?.at)).filter(|at| window.contains(at));
         let has_said_no = self.abdication(old, fault.from).is_some_and(|at| window.contains(&at));

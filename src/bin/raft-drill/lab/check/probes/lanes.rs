@@ -86,8 +86,8 @@ impl Mark {
 }
 
 /// The marks for the writes that were sent to instance `id` from `since` on.
-pub fn marks(record: &History, id: InstanceId, since: Ms) -> Vec<(Mark, Range<Ms>)> {
-    let entries = record.ledger.sent_since(since).iter().filter(|entry| entry.instance == id);
+pub fn marks(history: &History, id: InstanceId, since: Ms) -> Vec<(Mark, Range<Ms>)> {
+    let entries = history.ledger.sent_since(since).iter().filter(|entry| entry.instance == id);
     let spans = |mark: Mark| {
         let marked = entries.clone().filter(|entry| mark.applies(entry));
         let times = marked.map(|entry| entry.acknowledged().unwrap_or(entry.sent));
@@ -105,10 +105,10 @@ pub struct Lane {
     pub periods: Vec<(State, Range<Ms>)>,
 }
 
-pub fn lanes(record: &History, end: Ms) -> Vec<Lane> {
-    let conducts = Conduct::of_all(record, end);
+pub fn lanes(history: &History, end: Ms) -> Vec<Lane> {
+    let conducts = Conduct::of_all(history, end);
     let overlaps = overlaps(&conducts);
-    let is_only_leader_ready = !are_standbys_ready(record, &conducts);
+    let is_only_leader_ready = !are_standbys_ready(history, &conducts);
     let served = Times::union(conducts.iter().map(|conduct| &conduct.ready));
     let lane = |(id, instance): (InstanceId, &Instance)| {
         let conduct = &conducts[id.index()];
@@ -141,12 +141,12 @@ pub fn lanes(record: &History, end: Ms) -> Vec<Lane> {
         }
         periods.sort_by_key(|(_, time)| time.start);
         let name =
-            if record.roster == Roster::Whole { "application".into() } else { id.to_string() };
+            if history.roster == Roster::Whole { "application".into() } else { id.to_string() };
         Lane { id, name, periods }
     };
     let is_shown = |(id, _): &(InstanceId, &Instance)| {
         let mut lives = conducts[id.index()].running.spans();
-        record.roster != Roster::Discovered || lives.any(|life| life.start + MOMENT < life.end)
+        history.roster != Roster::Discovered || lives.any(|life| life.start + MOMENT < life.end)
     };
-    record.numbered().filter(is_shown).map(lane).collect()
+    history.numbered().filter(is_shown).map(lane).collect()
 }

@@ -53,7 +53,7 @@ impl Inquiry<'_, '_> {
                      answer."
                 ));
             }
-            is_leader_unknown |= finding.is_none() && gap.time.end >= self.case.record.end;
+            is_leader_unknown |= finding.is_none() && gap.time.end >= self.case.history.end;
             findings.extend(finding);
         }
         tally.takeovers =
@@ -108,18 +108,18 @@ impl Inquiry<'_, '_> {
 
     /// Whether two instances claim to lead now, but not yet for long enough to prove `two-leaders`.
     pub fn has_young_overlap(&self) -> bool {
-        let record = self.case.record;
+        let history = self.case.history;
         let leaders: Vec<_> =
-            record.numbered().filter(|(_, instance)| instance.leads_now()).collect();
+            history.numbered().filter(|(_, instance)| instance.leads_now()).collect();
         let since = leaders
             .iter()
             .filter_map(|(_, instance)| Some(instance.leads.periods.last()?.first.end));
         let since =
-            since.chain(record.faults.last().map(|fault| fault.to)).max().unwrap_or_default();
+            since.chain(history.faults.last().map(|fault| fault.to)).max().unwrap_or_default();
         let is_proved =
             |overlap: &Overlap| overlap.time.end >= since && self.length(overlap) > OVERLAP_MAX;
         leaders.len() > 1
-            && record.end < since + 3 * OVERLAP_MAX
+            && history.end < since + 3 * OVERLAP_MAX
             && !overlaps(&self.conducts).iter().any(is_proved)
     }
 
@@ -132,11 +132,11 @@ impl Inquiry<'_, '_> {
 
     /// The times since the first fault in which no instance was known to lead.
     pub fn leaderless_periods(&self) -> Vec<Gap> {
-        let record = self.case.record;
-        if !record.course.asks_leads {
+        let history = self.case.history;
+        if !history.course.asks_leads {
             return Vec::new();
         }
-        let leaderless = Times::from(self.case.first_fault()..record.end).without(&self.led);
+        let leaderless = Times::from(self.case.first_fault()..history.end).without(&self.led);
         let chances = self.campaign_chances();
         leaderless.spans().map(|time| Gap::new(time, &chances, self.allowance)).collect()
     }
@@ -159,14 +159,14 @@ impl Inquiry<'_, '_> {
 
     /// A sentence for each instance that ran during `time`, and made no call.
     fn silent_instances(&self, time: &Range<Ms>) -> impl Iterator<Item = String> {
-        let record = self.case.record;
-        record.numbered().filter_map(move |(id, _)| {
+        let history = self.case.history;
+        history.numbered().filter_map(move |(id, _)| {
             let calls =
-                record.calls.iter().filter(|call| record.instance_of(&call.client) == Some(id));
+                history.calls.iter().filter(|call| history.instance_of(&call.client) == Some(id));
             let last = calls.map(|call| call.sent).filter(|sent| *sent < time.end).max()?;
             let is_silent = last < time.start
                 && self.conducts[id.index()].able.within(time).length() > self.case.limit;
-            let fault = fault_at(record, last).filter(|_| is_silent)?;
+            let fault = fault_at(history, last).filter(|_| is_silent)?;
             Some(format!(
                 " The last call of {id} was at fault {}, {}.",
                 fault.id + 1,
@@ -187,7 +187,7 @@ impl Inquiry<'_, '_> {
 
     /// The first change of the leader during the `window` of `fault`.
     fn takeover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
-        if !self.case.record.course.asks_leads {
+        if !self.case.history.course.asks_leads {
             return self.takeover_of_writes(fault, window);
         }
         let first = self.new_leaderships(window).min();
@@ -199,7 +199,7 @@ impl Inquiry<'_, '_> {
     /// fault begins at `at`, and affects that probe's answer.
     fn was_led_before(&self, at: Ms) -> bool {
         let periods =
-            self.case.record.instances.iter().flat_map(|instance| &instance.leads.periods);
+            self.case.history.instances.iter().flat_map(|instance| &instance.leads.periods);
         let open = periods.filter(|period| period.first.start < at && at <= period.first.end);
         let mut moments = open.map(|period| period.first.start).chain([at]);
         moments.any(|moment| self.led.contains(moment.saturating_sub(1)))

@@ -91,25 +91,25 @@ pub struct Inquiry<'c, 'r> {
 
 impl<'c, 'r> Inquiry<'c, 'r> {
     pub fn new(case: &'c Case<'r>, leased_keys: &'c LeasedKeys<'r>) -> Self {
-        let record = case.record;
-        let conducts = Conduct::of_all(record, record.end);
+        let history = case.history;
+        let conducts = Conduct::of_all(history, history.end);
         let withheld =
             case.fault_times(|kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact));
         let service = case.serving().without(&withheld);
         let chances = service.and(&Times::union(conducts.iter().map(|conduct| &conduct.able)));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
-        let allowance = allowance(record, case.limit);
-        let pauses = pauses::pauses(record);
+        let allowance = allowance(history, case.limit);
+        let pauses = pauses::pauses(history);
         Self { case, leased_keys, conducts, led, service, chances, allowance, pauses }
     }
 
     pub fn judge(&self, judgement: &mut Judgement) {
         let is_leader_unknown = self.judge_leaders(judgement);
         self.judge_readiness(judgement);
-        let record = self.case.record;
-        judgement.writes = Writes::of(record);
+        let history = self.case.history;
+        judgement.writes = Writes::of(history);
         judgement.tally.has_audit = judgement.writes.is_checked;
-        judgement.findings.extend(durability::findings(record, judgement.writes));
+        judgement.findings.extend(durability::findings(history, judgement.writes));
         judgement.findings.extend(self.long_pauses().chain(self.handover_warnings()));
         judgement.failovers = self.failovers();
         let is_unsettled = |gaps: Vec<Gap>| {
@@ -131,15 +131,15 @@ impl<'c, 'r> Inquiry<'c, 'r> {
     /// Whether the application's outage `gap` is still going on, and could still end within its
     /// time limit.
     fn is_open(&self, gap: &Gap) -> bool {
-        let end = self.case.record.end;
+        let end = self.case.history.end;
         let is_alive = self.conducts.iter().any(|conduct| conduct.running.contains(end - 1));
         gap.time.end >= end && !gap.is_too_long() && is_alive
     }
 
     /// Whether waiting longer could change what the probes prove about the latest fault.
     pub fn is_pending(&self) -> bool {
-        let record = self.case.record;
-        let since = record.faults.last().map_or(0, |fault| fault.to);
+        let history = self.case.history;
+        let since = history.faults.last().map_or(0, |fault| fault.to);
         let is_outdated = |answers: &Answers| {
             answers.periods.last().is_some_and(|period| period.last.start < since)
         };
@@ -152,25 +152,25 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let gaps = leaderless_periods.chain(self.downtimes()).chain(self.open_pause());
         let of_instances =
             (self.absences().into_iter().chain(self.silent_starts())).map(|entry| entry.1);
-        let is_waiting = record
+        let is_waiting = history
             .instances
             .iter()
             .any(|instance| is_outdated(&instance.ready) || is_outdated(&instance.leads))
             || gaps.chain(of_instances).any(|gap| self.is_open(&gap))
             || self.has_young_overlap()
             || self.is_rejoining();
-        is_waiting && record.end < since + LEASE_WAIT_MAX + self.case.limit
+        is_waiting && history.end < since + LEASE_WAIT_MAX + self.case.limit
     }
 
     /// Whether the instance targeted by the latest fault has only just returned. The lab then waits
     /// a fixed time, because the instance's next campaign may produce two leaders.
     fn is_rejoining(&self) -> bool {
-        let record = self.case.record;
-        let Some(fault) = record.faults.last() else { return false };
-        let life = fault.instance.and_then(|id| record.instances[id.index()].lives.last());
-        life.is_some_and(|life| match (life.ended, record.joined(life)) {
-            (None, Some(joined)) => record.end < joined.max(fault.to) + REJOINING,
-            _ => record.end < fault.to + REJOINING,
+        let history = self.case.history;
+        let Some(fault) = history.faults.last() else { return false };
+        let life = fault.instance.and_then(|id| history.instances[id.index()].lives.last());
+        life.is_some_and(|life| match (life.ended, history.joined(life)) {
+            (None, Some(joined)) => history.end < joined.max(fault.to) + REJOINING,
+            _ => history.end < fault.to + REJOINING,
         })
     }
 }

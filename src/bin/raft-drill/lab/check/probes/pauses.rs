@@ -13,24 +13,24 @@ const LEAD: Ms = 1000;
 
 /// The time between each acknowledgement and the next, or the end of the run. The pauses that end
 /// before the first fault are left out.
-pub fn pauses(record: &History) -> Vec<Range<Ms>> {
-    let times = record.ledger.acknowledgements(0).map(|(at, _)| at);
-    let mut times: Vec<Ms> = times.filter(|at| *at < record.end).chain([record.end]).collect();
+pub fn pauses(history: &History) -> Vec<Range<Ms>> {
+    let times = history.ledger.acknowledgements(0).map(|(at, _)| at);
+    let mut times: Vec<Ms> = times.filter(|at| *at < history.end).chain([history.end]).collect();
     times.sort_unstable();
-    let first_fault = record.faults.first().map_or(record.end, |fault| fault.from);
+    let first_fault = history.faults.first().map_or(history.end, |fault| fault.from);
     times.windows(2).map(|pair| pair[0]..pair[1]).filter(|time| time.end > first_fault).collect()
 }
 
 impl Inquiry<'_, '_> {
     /// The index of the fault that caused `pause`.
     fn cause(&self, pause: &Range<Ms>) -> usize {
-        let fault = fault_at(self.case.record, (pause.start + LEAD).min(pause.end - 1));
+        let fault = fault_at(self.case.history, (pause.start + LEAD).min(pause.end - 1));
         fault.map_or(0, |fault| fault.id)
     }
 
     /// For each fault, the longest pause while the cluster was available, and while it was not.
     pub fn longest_pauses(&self) -> Vec<Option<Downtime>> {
-        let mut longest = vec![None::<Downtime>; self.case.record.faults.len()];
+        let mut longest = vec![None::<Downtime>; self.case.history.faults.len()];
         for pause in self.pauses.iter().filter(|pause| !pause.is_empty()) {
             let Downtime { own, with_cluster } = self.downtime(&pause.clone().into());
             let known = longest[self.cause(pause)].get_or_insert_default();
@@ -45,19 +45,19 @@ impl Inquiry<'_, '_> {
         Gap::new(time, &self.chances, self.allowance)
     }
 
-    /// The pause that lasts until the end of the record, unless a write that was sent after the
+    /// The pause that lasts until the end of the history, unless a write that was sent after the
     /// latest fault has just been acknowledged.
     pub fn open_pause(&self) -> Option<Gap> {
-        let (record, pause) = (self.case.record, self.pauses.last()?);
-        let has_recovered = record.ledger.has_served_since(record.faults.last()?.to);
+        let (history, pause) = (self.case.history, self.pauses.last()?);
+        let has_recovered = history.ledger.has_served_since(history.faults.last()?.to);
         (!has_recovered || pause.start + LEAD < pause.end).then(|| self.gap(pause))
     }
 
     /// `no-leader` or `not-ready`: no write is acknowledged for longer than the allowance. The
     /// finding is `no-leader` if the acknowledgements alone tell which of several instances leads.
     pub fn long_pauses(&self) -> impl Iterator<Item = Finding> {
-        let record = self.case.record;
-        let is_leaderless = record.needs_failover() && !record.course.asks_leads;
+        let history = self.case.history;
+        let is_leaderless = history.needs_failover() && !history.course.asks_leads;
         let rule = if is_leaderless { Rule::NoLeader } else { Rule::NotReady };
         let too_long = self.pauses.iter().filter(|pause| self.gap(pause).is_too_long());
         too_long.map(move |pause| {
@@ -68,7 +68,7 @@ impl Inquiry<'_, '_> {
                 seconds(self.gap(pause).counted),
                 seconds(self.allowance),
             );
-            let at = pause.start.max(record.faults[self.cause(pause)].from);
+            let at = pause.start.max(history.faults[self.cause(pause)].from);
             Finding::without_call(rule, "the application", at, what)
         })
     }

@@ -28,19 +28,19 @@ pub struct Downtime {
 
 /// Whether the `--ready` probe succeeds for standby instances too. In some applications, only the
 /// leader is ready.
-pub fn are_standbys_ready(record: &History, conducts: &[Conduct]) -> bool {
-    let calm = Times::from(0..record.faults.first().map_or(Ms::MAX, |fault| fault.from));
+pub fn are_standbys_ready(history: &History, conducts: &[Conduct]) -> bool {
+    let calm = Times::from(0..history.faults.first().map_or(Ms::MAX, |fault| fault.from));
     conducts.iter().fold(calm, |all, conduct| all.and(&conduct.ready)).length() > 0
 }
 
 impl Inquiry<'_, '_> {
     pub fn judge_readiness(&self, judgement: &mut Judgement) {
-        let (record, down) = (self.case.record, self.down());
-        judgement.downtimes = if record.course.asks_write {
+        let (history, down) = (self.case.history, self.down());
+        judgement.downtimes = if history.course.asks_write {
             self.longest_pauses()
         } else {
             let of =
-                |window| record.course.asks_ready.then(|| self.downtime(&down.within(&window)));
+                |window| history.course.asks_ready.then(|| self.downtime(&down.within(&window)));
             self.case.windows().map(|(_, window)| of(window)).collect()
         };
 
@@ -57,11 +57,11 @@ impl Inquiry<'_, '_> {
         let silent = self.silent_starts().into_iter().filter(|(_, gap)| gap.is_too_long());
         judgement.findings.extend(silent.map(|(id, gap)| never_connected(id, &gap)));
         let lost =
-            record.numbered().filter_map(|(id, instance)| lost_container(record, id, instance));
+            history.numbered().filter_map(|(id, instance)| lost_container(history, id, instance));
         judgement.findings.extend(lost);
-        if record.course.asks_ready
+        if history.course.asks_ready
             && self.conducts.len() > 1
-            && !are_standbys_ready(record, &self.conducts)
+            && !are_standbys_ready(history, &self.conducts)
         {
             let note = "Not tested: each instance's own readiness, because the instances were \
                  never all ready at once.";
@@ -76,9 +76,9 @@ impl Inquiry<'_, '_> {
 
     /// The times since the first fault in which no instance was ready.
     fn down(&self) -> Times {
-        let record = self.case.record;
+        let history = self.case.history;
         let asked =
-            if record.course.asks_ready { self.case.first_fault()..record.end } else { 0..0 };
+            if history.course.asks_ready { self.case.first_fault()..history.end } else { 0..0 };
         Times::from(asked)
             .without(&Times::union(self.conducts.iter().map(|conduct| &conduct.ready)))
     }
@@ -87,17 +87,17 @@ impl Inquiry<'_, '_> {
     /// whole allowance if the application may have waited for a leader, or had lost all members.
     /// Otherwise it is the recovery timeout.
     fn allowed_downtime(&self, time: &Range<Ms>) -> Ms {
-        let record = self.case.record;
+        let history = self.case.history;
         let takes_lock = self.leased_keys.all.iter().any(|key| key.is_queued || key.is_guarded);
-        let lacks_leader = (record.course.asks_leads || takes_lock)
+        let lacks_leader = (history.course.asks_leads || takes_lock)
             && Times::from(time.clone()).without(&self.led).length() > 0;
-        let has_lost_members = record.faults.iter().any(|fault| {
+        let has_lost_members = history.faults.iter().any(|fault| {
             let is_total = fault.kind.is_outage()
                 || fault.kind.has_goal()
                 || fault.kind == Kind::WithholdKeepAlives;
             is_total && fault.from < time.end && time.start <= fault.to + BLIP
         });
-        let usual = record.instances.iter().filter_map(|instance| instance.ready.usual_time).max();
+        let usual = history.instances.iter().filter_map(|instance| instance.ready.usual_time).max();
         let limit = if lacks_leader || has_lost_members { self.allowance } else { self.case.limit };
         limit + usual.unwrap_or_default()
     }
@@ -118,14 +118,14 @@ impl Inquiry<'_, '_> {
     /// The periods in which an individual instance was running but not ready. They are collected
     /// only if there are several instances, and standby instances normally report ready too.
     pub fn absences(&self) -> Vec<(InstanceId, Gap)> {
-        let (record, mut all) = (self.case.record, Vec::new());
-        if self.conducts.len() < 2 || !are_standbys_ready(record, &self.conducts) {
+        let (history, mut all) = (self.case.history, Vec::new());
+        if self.conducts.len() < 2 || !are_standbys_ready(history, &self.conducts) {
             return all;
         }
         for (index, conduct) in self.conducts.iter().enumerate() {
             let down = conduct
                 .running
-                .within(&(self.case.first_fault()..record.end))
+                .within(&(self.case.first_fault()..history.end))
                 .without(&conduct.ready);
             let (calm, allowed) = (self.calm(conduct), self.allowance.max(REJOIN_MAX));
             let gaps = down.spans().map(|time| Gap::new(time, &calm, allowed));
@@ -138,13 +138,13 @@ impl Inquiry<'_, '_> {
     /// the allowed time, although the cluster was available. With `instance`, it means that
     /// this instance stayed unready for a minute between the faults.
     fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
-        let (record, last) = (self.case.record, gap.time.end - 1);
+        let (history, last) = (self.case.history, gap.time.end - 1);
         let able = self
             .conducts
             .iter()
             .position(|conduct| conduct.able.contains(last))
             .unwrap_or_default();
-        let probed = &record.instances[instance.map_or(able, InstanceId::index)];
+        let probed = &history.instances[instance.map_or(able, InstanceId::index)];
         let what = format!(
             "For {} (of which {} count towards the timeout), the probe --ready {}.",
             seconds(gap.time.end - gap.time.start),
@@ -157,12 +157,14 @@ impl Inquiry<'_, '_> {
 
     /// The times from each restart of an instance to its first call that was served.
     pub fn silent_starts(&self) -> Vec<(InstanceId, Gap)> {
-        let (record, mut all) = (self.case.record, Vec::new());
-        for (id, instance) in record.numbered().filter(|_| record.roster == Roster::Started) {
+        let (history, mut all) = (self.case.history, Vec::new());
+        for (id, instance) in history.numbered().filter(|_| history.roster == Roster::Started) {
             let calm = self.calm(&self.conducts[id.index()]);
             for life in instance.lives.iter().skip(1) {
-                let end =
-                    record.joined(life).or(life.ended).map_or(record.end, |at| at.min(record.end));
+                let end = history
+                    .joined(life)
+                    .or(life.ended)
+                    .map_or(history.end, |at| at.min(history.end));
                 all.push((id, Gap::new(life.began..end, &calm, self.allowance)));
             }
         }
@@ -181,13 +183,13 @@ fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
 }
 
 /// `not-ready`: a container keeps exiting, or has failed to restart.
-fn lost_container(record: &History, id: InstanceId, instance: &Instance) -> Option<Finding> {
+fn lost_container(history: &History, id: InstanceId, instance: &Instance) -> Option<Finding> {
     let looping = instance.crash_loop.map(|since| {
-        (since, format!("The container kept exiting for {}.", seconds(record.end - since)))
+        (since, format!("The container kept exiting for {}.", seconds(history.end - since)))
     });
-    let (at, what) = looping.or_else(|| failed_restart(record, id, instance))?;
+    let (at, what) = looping.or_else(|| failed_restart(history, id, instance))?;
     let label = format!("{id}: ");
-    let mut lines = record.output.iter().rev().filter_map(|(_, line)| line.strip_prefix(&label));
+    let mut lines = history.output.iter().rev().filter_map(|(_, line)| line.strip_prefix(&label));
     let last = lines.find(|line| !line.is_empty()).map(|line| format!(" Its last line is: {line}"));
     Some(Finding::without_call(
         Rule::NotReady,
@@ -199,9 +201,9 @@ fn lost_container(record: &History, id: InstanceId, instance: &Instance) -> Opti
 
 /// When and how a container that a fault had ended started again, and exited for good before the
 /// next fault. A run without a schedule has no such finding, because its user stops containers too.
-fn failed_restart(record: &History, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
+fn failed_restart(history: &History, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
     let (code, life) = (instance.final_exit?, instance.lives.last()?);
-    let fault = fault_at(record, life.ended?).filter(|_| record.course.planned > 0)?;
+    let fault = fault_at(history, life.ended?).filter(|_| history.course.planned > 0)?;
     let is_restart = fault.hits(id) && fault.kind.keeps_instance_down() && life.began > fault.from;
     let what = format!("The container started again, and exited with the code {code}.");
     is_restart.then_some((life.began, what))

@@ -31,7 +31,7 @@ impl Case<'_> {
                 judgement.findings.extend(self.deadlock(leased_keys, index, put));
             }
         }
-        for (_, tenures) in locks(self.record, leased_keys).filter(|(is_known, _)| *is_known) {
+        for (_, tenures) in locks(self.history, leased_keys).filter(|(is_known, _)| *is_known) {
             let unrenewed = (0..tenures.len()).filter_map(|at| self.unrenewed(&tenures[at..]));
             judgement.findings.extend(unrenewed);
         }
@@ -42,7 +42,7 @@ impl Case<'_> {
     /// `put` created the leased key at `index`, but the client never received the response.
     fn deadlock(&self, leased_keys: &LeasedKeys, index: usize, put: &Call) -> Option<Finding> {
         let (old, queue) = (&leased_keys.all[index], directory(&put.key));
-        let end = old.end.map_or(self.record.end, |end| end.at);
+        let end = old.end.map_or(self.history.end, |end| end.at);
         if self.calm.during(put.ended..end) <= self.limit || queue.is_empty() {
             return None;
         }

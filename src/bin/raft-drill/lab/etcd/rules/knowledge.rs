@@ -39,7 +39,7 @@ impl<'r, T: Default> Ranges<'r, T> {
 
 /// Maps each of the key `ranges` to the changes within it, in revision order.
 pub fn changes_by_keys<'r>(
-    record: &'r History,
+    history: &'r History,
     ranges: impl Iterator<Item = &'r Keys>,
 ) -> BTreeMap<&'r Keys, Vec<&'r Change>> {
     let (mut index, mut changes) = (Ranges::<()>::default(), BTreeMap::new());
@@ -47,7 +47,7 @@ pub fn changes_by_keys<'r>(
         index.entry(keys);
         changes.insert(keys, Vec::new());
     }
-    for change in record.changes.iter().take_while(|_| !index.stems.is_empty()) {
+    for change in history.changes.iter().take_while(|_| !index.stems.is_empty()) {
         for (keys, ()) in index.containing(&change.key) {
             changes.entry(keys).or_default().push(change);
         }
@@ -103,7 +103,7 @@ impl<'r> Knowledge<'r> {
                 this.anyone.entry(keys).add_read(call.sent, call.revision);
             }
         }
-        for watch in &case.record.watches {
+        for watch in &case.history.watches {
             let observed = this.clients.entry(&watch.client).or_default().entry(&watch.keys);
             for (revision, at) in &watch.delivered {
                 let first = observed.events.entry(*revision).or_insert(*at);

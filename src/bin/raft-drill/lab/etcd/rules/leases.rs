@@ -79,7 +79,7 @@ impl Case<'_> {
             .map(|leased_key| (&leased_key.put.key[..], leased_key))
             .collect();
         let changes =
-            self.record.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
+            self.history.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
         let exists: BTreeMap<_, _> =
             changes.map(|change| (&change.key[..], !change.is_delete)).collect();
         let unleased = |leased_key: &LeasedKey| {
@@ -93,7 +93,7 @@ impl Case<'_> {
                     && call.revision >= end.revision
                     && call.applied_write().is_some_and(|write| !write.is_delete)
             })?;
-            let time = self.served.during(put.ended..self.record.end);
+            let time = self.served.during(put.ended..self.history.end);
             if put.sent < self.first_fault() || time <= self.limit {
                 return None;
             }
@@ -118,7 +118,7 @@ impl Case<'_> {
     /// fails to.
     fn losses<'h, 'r>(&self, leased_keys: &'h LeasedKeys<'r>) -> Vec<(&'h LeasedKey<'r>, bool)> {
         let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
-        for put in self.record.changes.iter().filter(|change| !change.is_delete) {
+        for put in self.history.changes.iter().filter(|change| !change.is_delete) {
             last_puts.insert(&put.key, put.revision);
         }
         // Index the first put of each key by its directory, and by the client that renews its
@@ -249,7 +249,7 @@ impl Case<'_> {
     /// Whether the lease expired because the lab withheld keep-alives. No client can prevent that.
     fn is_withheld(&self, expiry: Ms) -> bool {
         [expiry, expiry.saturating_sub(NOTICED_WITHIN)].into_iter().any(|at| {
-            let fault = fault_at(self.record, at);
+            let fault = fault_at(self.history, at);
             fault.is_some_and(|fault| fault.kind == Kind::WithholdKeepAlives && at <= fault.to)
         })
     }

@@ -73,10 +73,10 @@ fn key_patterns<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>>
 /// The flag is false for a directory of leased keys that clients only list. Such a directory may be
 /// a lock queue that the clients sort themselves, or just service registrations.
 pub fn locks<'h, 'r>(
-    record: &History,
+    history: &History,
     leased_keys: &'h LeasedKeys<'r>,
 ) -> impl Iterator<Item = (bool, Vec<Tenure<'h, 'r>>)> {
-    let reads = record.calls.iter().flat_map(|call| &call.reads);
+    let reads = history.calls.iter().flat_map(|call| &call.reads);
     let listed: BTreeSet<&[u8]> = reads.map(|keys| &keys.key[..]).collect();
     let mut queues: BTreeMap<(bool, &[u8]), Vec<&LeasedKey>> = BTreeMap::new();
     for leased_key in &leased_keys.all {
@@ -113,7 +113,7 @@ impl Case<'_> {
         };
         let mut writes = Writes(self.calls.values().flatten().copied().filter(is_write).collect());
         writes.0.sort_by_key(|write| write.sent);
-        for (is_known, tenures) in locks(self.record, leased_keys) {
+        for (is_known, tenures) in locks(self.history, leased_keys) {
             judgement.tally.locks += usize::from(is_known);
             for (index, old) in
                 tenures.iter().enumerate().filter(|(_, tenure)| tenure.leased_key.is_lost)
@@ -138,8 +138,8 @@ impl Case<'_> {
         let (client, loss) = (&old.lease.renewed.client, old.time().end);
         // For a frozen holder, start the grace period when it resumes: it cannot detect the loss
         // earlier.
-        let freeze = fault_at(self.record, loss).filter(|fault| {
-            fault.kind == Kind::FreezeInstance && fault.instance == self.record.instance_of(client)
+        let freeze = fault_at(self.history, loss).filter(|fault| {
+            fault.kind == Kind::FreezeInstance && fault.instance == self.history.instance_of(client)
         });
         freeze.map_or(loss, |fault| fault.to.max(loss)) + GRACE
             ..self.exit_after(client, old.start.at)

@@ -1,4 +1,4 @@
-//! Finds the application's mistakes, as a pure function of the record.
+//! Finds the application's mistakes, as a pure function of the history.
 //!
 //! The rules in `probes` rest on the application's own answers, and the others on its traffic. The
 //! comment of each rule's function names the finding, and states the rule.
@@ -47,26 +47,26 @@ pub struct LockQueue {
     pub waiters: Vec<InstanceId>,
 }
 
-pub fn lock_queue(record: &History, limit: Ms) -> LockQueue {
-    let case = Case::new(record, limit);
+pub fn lock_queue(history: &History, limit: Ms) -> LockQueue {
+    let case = Case::new(history, limit);
     let contenders = case.present_contenders(&LeasedKeys::new(&case));
     let (holders, waiters): (Vec<_>, Vec<_>) =
         contenders.iter().partition(|contender| contender.holds);
     LockQueue {
-        holder: holders.iter().find_map(|contender| record.instance_of(contender.client)),
+        holder: holders.iter().find_map(|contender| history.instance_of(contender.client)),
         waiters: waiters
             .iter()
-            .filter_map(|contender| record.instance_of(contender.client))
+            .filter_map(|contender| history.instance_of(contender.client))
             .collect(),
     }
 }
 
 /// The keys by which `instance` holds or awaits a lock. If no other client is known to contend for
 /// any, these are all leased keys that the instance has created under a comparison.
-pub fn lock_keys(record: &History, limit: Ms, instance: Option<InstanceId>) -> Vec<Vec<u8>> {
-    let case = Case::new(record, limit);
+pub fn lock_keys(history: &History, limit: Ms, instance: Option<InstanceId>) -> Vec<Vec<u8>> {
+    let case = Case::new(history, limit);
     let leased_keys = LeasedKeys::new(&case);
-    let is_own = |client: &str| record.instance_of(client) == instance;
+    let is_own = |client: &str| history.instance_of(client) == instance;
     let mut contenders = case.present_contenders(&leased_keys);
     contenders.retain(|contender| is_own(contender.client));
     if !contenders.is_empty() {
@@ -79,12 +79,12 @@ pub fn lock_keys(record: &History, limit: Ms, instance: Option<InstanceId>) -> V
 
 /// Whether the cluster served for less than half of the fault period, not counting planned outages.
 /// Such a run cannot pass.
-pub fn is_starved(record: &History) -> bool {
-    let time = record.faults.first().map_or(record.end, |first| first.from)..record.end;
-    let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
+pub fn is_starved(history: &History) -> bool {
+    let time = history.faults.first().map_or(history.end, |first| first.from)..history.end;
+    let outages = history.faults.iter().filter(|fault| fault.kind.is_outage());
     let planned: Ms = outages.map(|fault| fault.to - fault.from).sum();
     let length = time.end.saturating_sub(time.start).saturating_sub(planned);
-    length > 10_000 && Clock::new(record, []).during(time) < length / 2
+    length > 10_000 && Clock::new(history, []).during(time) < length / 2
 }
 
 /// The latest time at which a correct client may still be in backoff after a fault that made all
@@ -94,13 +94,13 @@ pub fn backoff_end(fault: &Fault) -> Option<Ms> {
 }
 
 /// The latest fault that began at or before `at`.
-pub fn fault_at(record: &History, at: Ms) -> Option<&Fault> {
-    record.faults[..record.faults.partition_point(|fault| fault.from <= at)].last()
+pub fn fault_at(history: &History, at: Ms) -> Option<&Fault> {
+    history.faults[..history.faults.partition_point(|fault| fault.from <= at)].last()
 }
 
 /// The input of the lab's rules: the recording of a run, with clocks and indexes derived from it.
 pub struct Case<'r> {
-    pub record: &'r History,
+    pub history: &'r History,
     /// The recovery timeout: how long a client may take to recover.
     pub limit: Ms,
     /// A clock that runs while the cluster is available for all requests of all application
@@ -121,66 +121,67 @@ pub struct Case<'r> {
 }
 
 impl<'r> Case<'r> {
-    pub fn new(record: &'r History, limit: Ms) -> Self {
+    pub fn new(history: &'r History, limit: Ms) -> Self {
         // The rules use binary search on these lists. If unsorted, they would silently blame the
         // wrong client.
-        assert!(record.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
+        assert!(history.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
         assert!(
-            record.changes.is_sorted_by_key(|change| change.revision),
+            history.changes.is_sorted_by_key(|change| change.revision),
             "changes arrive in order"
         );
-        assert!(record.course.restarts.is_sorted(), "restarts are in order");
+        assert!(history.course.restarts.is_sorted(), "restarts are in order");
         let times = |kinds: [Kind; 2]| {
-            let faults = record.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
+            let faults = history.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
             faults.map(|fault| fault.from..fault.to)
         };
-        let of_instances = record.faults.iter().filter(|fault| fault.kind.has_goal());
+        let of_instances = history.faults.iter().filter(|fault| fault.kind.has_goal());
         let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
         let withheld = withheld.chain(of_instances.map(|fault| fault.from..fault.to));
         let backoffs =
-            record.faults.iter().filter_map(|fault| Some(fault.from..backoff_end(fault)?));
-        let starts = record.instances.iter().flat_map(|instance| probes::starts(record, instance));
+            history.faults.iter().filter_map(|fault| Some(fault.from..backoff_end(fault)?));
+        let starts =
+            history.instances.iter().flat_map(|instance| probes::starts(history, instance));
         let excused: Vec<_> = backoffs.chain(starts).collect();
-        let faults = record.faults.iter().map(|fault| fault.from..fault.to);
-        let calm = Clock::new(record, faults.chain(excused.clone()));
+        let faults = history.faults.iter().map(|fault| fault.from..fault.to);
+        let calm = Clock::new(history, faults.chain(excused.clone()));
         let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(excused);
         let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
-        for call in record.calls.iter().filter(|call| call.sent < record.end && !is_login(call)) {
+        for call in history.calls.iter().filter(|call| call.sent < history.end && !is_login(call)) {
             calls.entry(&call.client).or_default().push(call);
         }
         for client_calls in calls.values_mut() {
             client_calls.sort_by_key(|call| call.sent);
         }
-        let (served, fair) = (Clock::new(record, withheld), Clock::new(record, unfair));
-        Self { record, limit, served, fair, calm, calls, exits: exits(record) }
+        let (served, fair) = (Clock::new(history, withheld), Clock::new(history, unfair));
+        Self { history, limit, served, fair, calm, calls, exits: exits(history) }
     }
 
     pub fn first_fault(&self) -> Ms {
-        self.record.faults.first().map_or(self.record.end, |fault| fault.from)
+        self.history.faults.first().map_or(self.history.end, |fault| fault.from)
     }
 
     /// The times in which the leader answered the lab's own reads.
     pub fn serving(&self) -> Times {
-        self.record.serving.iter().cloned().collect()
+        self.history.serving.iter().cloned().collect()
     }
 
     pub fn fault_times(&self, is_wanted: impl Fn(Kind) -> bool) -> Times {
-        let faults = self.record.faults.iter().filter(|fault| is_wanted(fault.kind));
+        let faults = self.history.faults.iter().filter(|fault| is_wanted(fault.kind));
         faults.map(|fault| fault.from..fault.to).collect()
     }
 
     /// Whether `key` is in a lock's queue: under a known queue prefix, or written conditionally and
     /// named after its lease, as in etcd's lock recipe.
     pub fn is_queued(&self, key: &[u8], lease: i64, is_guarded: bool) -> bool {
-        self.record.queues.contains(directory(key))
+        self.history.queues.contains(directory(key))
             || is_guarded && key.ends_with(format!("/{lease:x}").as_bytes())
     }
 
     /// Each fault, with the span from its start to the start of the next fault or the end of the
     /// run.
     pub fn windows(&self) -> impl Iterator<Item = (&'r Fault, Range<Ms>)> {
-        let faults = &self.record.faults;
-        let ends = faults.iter().skip(1).map(|next| next.from).chain([self.record.end]);
+        let faults = &self.history.faults;
+        let ends = faults.iter().skip(1).map(|next| next.from).chain([self.history.end]);
         faults.iter().zip(ends).map(|(fault, end)| (fault, fault.from..end))
     }
 
@@ -193,28 +194,28 @@ impl<'r> Case<'r> {
     pub fn exit_after(&self, client: &str, at: Ms) -> Ms {
         let restarts = self.restarts();
         let next = restarts.get(restarts.partition_point(|exit| *exit < at));
-        next.into_iter().chain(self.exits.get(client)).copied().fold(self.record.end, Ms::min)
+        next.into_iter().chain(self.exits.get(client)).copied().fold(self.history.end, Ms::min)
     }
 
     /// When the whole application was restarted. Empty if the lab starts the instances, because
     /// they then restart individually.
     pub fn restarts(&self) -> &[Ms] {
-        if self.record.roster == Roster::Started { &[] } else { &self.record.course.restarts }
+        if self.history.roster == Roster::Started { &[] } else { &self.history.course.restarts }
     }
 
     pub fn has_exited(&self, client: &str) -> bool {
-        self.record.process_of(client).is_some_and(|process| self.has_ended(process))
+        self.history.process_of(client).is_some_and(|process| self.has_ended(process))
     }
 
     pub fn has_ended(&self, process: &Process) -> bool {
-        process.ended.is_some_and(|at| at < self.record.end)
+        process.ended.is_some_and(|at| at < self.history.end)
     }
 
     /// Whether the process of `client` and all other processes of the same program have exited.
     pub fn may_be_done(&self, client: &str) -> bool {
-        self.record.process_of(client).is_some_and(|process| {
+        self.history.process_of(client).is_some_and(|process| {
             let mut twins =
-                self.record.processes.iter().filter(|other| other.program == process.program);
+                self.history.processes.iter().filter(|other| other.program == process.program);
             twins.all(|twin| self.has_ended(twin))
         })
     }
@@ -230,23 +231,23 @@ impl<'r> Case<'r> {
         let is_lapsed = |call: &Call| call.method == Method::KeepAlive && call.ttl_s <= 0;
         let calls = self.calls_of(client).iter().take_while(|call| call.sent <= time.end);
         let mut calls = calls.filter(|call| call.ended >= time.start);
-        calls.any(|call| !call.is_served() && !is_waiting(call, self.record) || is_lapsed(call))
-            || self.record.watches.iter().any(|watch| {
+        calls.any(|call| !call.is_served() && !is_waiting(call, self.history) || is_lapsed(call))
+            || self.history.watches.iter().any(|watch| {
                 *watch.client == *client
                     && watch.ending != Ending::Cancelled
-                    && (time.start..=time.end.min(self.record.end - 1)).contains(&watch.ended)
+                    && (time.start..=time.end.min(self.history.end - 1)).contains(&watch.ended)
             })
     }
 
     /// Whether a fault was active at `at`, or had ended at most a second earlier.
     pub fn is_disturbed(&self, at: Ms) -> bool {
-        fault_at(self.record, at).is_some_and(|fault| at <= fault.to + 1000)
+        fault_at(self.history, at).is_some_and(|fault| at <= fault.to + 1000)
     }
 
     /// Whether `member` refused connections at some time between `from` and `to`. The proxy cannot
     /// record calls that fail this way.
     pub fn may_have_refused(&self, member: usize, from: Ms, to: Ms) -> bool {
-        self.record.faults.iter().any(|fault| {
+        self.history.faults.iter().any(|fault| {
             fault.kind.refuses() && fault.concerns(member) && fault.from <= to && from <= fault.to
         })
     }
@@ -255,7 +256,7 @@ impl<'r> Case<'r> {
     /// indicate a slow host, rather than a client that does not fail over.
     pub fn clings(&self, calls: &[&Call]) -> bool {
         let is_hit = |call: &&Call| {
-            self.record.faults.iter().any(|fault| {
+            self.history.faults.iter().any(|fault| {
                 fault.concerns(call.member) && fault.from <= call.ended && call.sent <= fault.to
             })
         };
@@ -268,37 +269,37 @@ pub fn is_login(call: &Call) -> bool {
 }
 
 /// Whether `call` was still waiting for a lock at the end of the run.
-fn is_waiting(call: &Call, record: &History) -> bool {
-    call.method.queues() && call.ended >= record.end
+fn is_waiting(call: &Call, history: &History) -> bool {
+    call.method.queues() && call.ended >= history.end
 }
 
 /// The exit time of each client whose process was replaced by a new process, or ended by the user.
 /// Any other process that exited is left out, so that the lab still expects it to recover. This
 /// keeps another healthy process of the same program from hiding the crash.
-fn exits(record: &History) -> BTreeMap<&str, Ms> {
+fn exits(history: &History) -> BTreeMap<&str, Ms> {
     // Processes are ordered by start time, so the map keeps the newest of each program.
-    let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())
+    let youngest: BTreeMap<&str, (usize, Ms)> = (history.processes.iter().enumerate())
         .map(|(at, process)| (process.program.as_str(), (at, process.began)))
         .collect();
     let exit = |at: usize| {
-        let process = &record.processes[at];
-        if let Some(id) = process.instance.filter(|_| record.roster == Roster::Started)
-            && let Some(end) = record.instances[id.index()].life_at(process.began)?.ended
+        let process = &history.processes[at];
+        if let Some(id) = process.instance.filter(|_| history.roster == Roster::Started)
+            && let Some(end) = history.instances[id.index()].life_at(process.began)?.ended
         {
             return Some(end);
         }
         let has_ended = |fault: &&Fault| {
             let id = process.instance.filter(|id| fault.kind == Kind::Outside && fault.hits(*id));
-            let life = id.and_then(|id| record.instances[id.index()].life_at(fault.from));
+            let life = id.and_then(|id| history.instances[id.index()].life_at(fault.from));
             fault.from >= process.began && life.is_some_and(|life| life.ended.is_some())
         };
-        if let Some(fault) = record.faults.iter().find(has_ended) {
+        if let Some(fault) = history.faults.iter().find(has_ended) {
             return Some(fault.from);
         }
         let (latest, began) = youngest[process.program.as_str()];
         process.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
     };
-    record.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
+    history.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
 }
 
 /// The pattern that groups keys with the same purpose: the key's directory, or for a top-level key

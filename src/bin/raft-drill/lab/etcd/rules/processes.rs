@@ -46,7 +46,7 @@ pub struct Contender<'r> {
 }
 
 impl<'r> Case<'r> {
-    /// The holders and waiters of locks at the end of the record. A key outside a queue counts as a
+    /// The holders and waiters of locks at the end of the history. A key outside a queue counts as a
     /// lock only if several clients have asked for it.
     pub fn present_contenders(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Contender<'r>> {
         let (mut taken, mut contenders) = (BTreeSet::new(), Vec::new());
@@ -69,11 +69,11 @@ impl<'r> Case<'r> {
 
 /// Builds the page's view of each process. `culprits` names the clients and instances that fail the
 /// run.
-pub fn views(record: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
+pub fn views(history: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
     let mut views = BTreeMap::new();
-    let clients: BTreeSet<usize> = record.clients.values().copied().collect();
-    for (index, process) in record.processes.iter().enumerate().rev() {
-        let is_recent = |at: Ms| at > process.began + MOMENT && at + SHOWN_FOR > record.end;
+    let clients: BTreeSet<usize> = history.clients.values().copied().collect();
+    for (index, process) in history.processes.iter().enumerate().rev() {
+        let is_recent = |at: Ms| at > process.began + MOMENT && at + SHOWN_FOR > history.end;
         if clients.contains(&index)
             && process.ended.is_none_or(is_recent)
             && views.len() < INSTANCES_MAX
@@ -93,19 +93,19 @@ pub fn views(record: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View
         }
     }
     let mut edit = |client: &str, change: &mut dyn FnMut(&mut View)| {
-        if let Some(view) = record.clients.get(client).and_then(|index| views.get_mut(index)) {
+        if let Some(view) = history.clients.get(client).and_then(|index| views.get_mut(index)) {
             change(view);
         }
     };
-    for watch in record.watches.iter().filter(|watch| watch.ended >= record.end) {
+    for watch in history.watches.iter().filter(|watch| watch.ended >= history.end) {
         let (keys, member) = (quoted(&watch.keys.key), member_name(watch.member));
         edit(&watch.client, &mut |view| {
             view.watches.entry(keys.clone()).or_default().push(member.clone());
         });
     }
-    let case = Case::new(record, limit);
+    let case = Case::new(history, limit);
     let leased_keys = LeasedKeys::new(&case);
-    for (id, lease) in leased_keys.leases.iter().filter(|(id, _)| record.leases.contains(id)) {
+    for (id, lease) in leased_keys.leases.iter().filter(|(id, _)| history.leases.contains(id)) {
         edit(&lease.renewed.client, &mut |view| {
             view.leases.insert(format!("{id:x}"), lease.renewed.ttl_s);
         });
@@ -124,9 +124,9 @@ pub fn views(record: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View
             Recovery::Never => view.is_absent = true,
         });
     }
-    for absence in absences(record, 0)
+    for absence in absences(history, 0)
         .iter()
-        .filter(|absence| absence.doubt.is_none() || is_fresh(record, absence))
+        .filter(|absence| absence.doubt.is_none() || is_fresh(history, absence))
     {
         edit(&absence.client, &mut |view| view.is_absent = true);
     }

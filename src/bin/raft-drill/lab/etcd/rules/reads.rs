@@ -26,7 +26,7 @@ impl Case<'_> {
             }
         }
         series.retain(|_, reads| reads.iter().any(|read| read.is_serializable));
-        let changes = changes_by_keys(self.record, series.keys().map(|(_, keys)| *keys));
+        let changes = changes_by_keys(self.history, series.keys().map(|(_, keys)| *keys));
         for ((_, keys), reads) in &series {
             let stale = self.stale(reads, &changes[keys]);
             // Report stale reads only if this client made at least two on this key range. One is

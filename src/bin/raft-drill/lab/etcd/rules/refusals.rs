@@ -35,10 +35,10 @@ impl<'r> Case<'r> {
     /// caused.
     fn own_pause(&self, calls: &[&Call]) -> Option<Ms> {
         let is_forced = |call: &Call, until: Ms| {
-            self.record.faults.iter().any(|fault| {
+            self.history.faults.iter().any(|fault| {
                 let is_hit = fault.kind.refuses() && fault.concerns(call.member)
                     || fault.instance.is_some()
-                        && fault.instance == self.record.instance_of(&call.client);
+                        && fault.instance == self.history.instance_of(&call.client);
                 is_hit
                     && fault.from <= until
                     && call.ended <= backoff_end(fault).unwrap_or(fault.to)
@@ -55,7 +55,7 @@ impl<'r> Case<'r> {
 
     fn silence(&self, calls: &[&'r Call], fault: &Fault) -> Option<Silence<'r>> {
         let served = || calls.iter().copied().filter(|call| call.is_served());
-        let back = fault.to.min(self.record.end).saturating_sub(EDGE).max(fault.from + 1);
+        let back = fault.to.min(self.history.end).saturating_sub(EDGE).max(fault.from + 1);
         let last = served().filter(|call| call.ended < back).max_by_key(|call| call.ended)?;
         let next = served().filter(|call| call.ended >= back).min_by_key(|call| call.ended);
         let stays = |call: &Call| Some(call.member) == fault.member;
@@ -90,7 +90,7 @@ impl<'r> Case<'r> {
     }
 
     pub fn judge_refusals(&self, judgement: &mut Judgement) {
-        for fault in &self.record.faults {
+        for fault in &self.history.faults {
             let found =
                 self.silences(fault).filter_map(|silence| self.wait_for_member(fault, &silence));
             judgement.findings.extend(found);
@@ -104,7 +104,7 @@ impl<'r> Case<'r> {
         let length = self.served.during(time.start..time.end.min(fault.to));
         // A delayed unary call always counts as harm. A delayed keep-alive counts only if its lease
         // expired meanwhile.
-        let lease_end = self.record.lease_ends.get(&last.lease);
+        let lease_end = self.history.lease_ends.get(&last.lease);
         let is_harmed = last.is_unary()
             || next.is_some_and(Call::is_unary)
             || last.method == Method::KeepAlive && lease_end.is_some_and(|at| time.contains(at));

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 impl Case<'_> {
     pub fn judge_unheld_locks(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
-        if self.record.course.asks_leads {
+        if self.history.course.asks_leads {
             return;
         }
         let mut refused: BTreeMap<&[u8], Vec<&Call>> = BTreeMap::new();
@@ -28,7 +28,7 @@ impl Case<'_> {
             campaigns.sort_by_key(|call| call.sent);
             judgement.findings.extend(self.futile_campaigns(leased_keys, lock, &campaigns));
         }
-        for tenure in locks(self.record, leased_keys).flat_map(|(_, tenures)| tenures) {
+        for tenure in locks(self.history, leased_keys).flat_map(|(_, tenures)| tenures) {
             let is_known = |finding: &Finding| {
                 finding.rule == Rule::SelfDeadlock && finding.key == tenure.leased_key.put.key
             };
@@ -59,8 +59,8 @@ impl Case<'_> {
         }
         let is_own = |key: &&LeasedKey| key.put.key == lock || directory(&key.put.key) == lock;
         let held =
-            leased_keys.all.iter().filter(is_own).map(|key| key.time(self.record.end)).collect();
-        let unheld = Times::from(self.first_fault()..self.record.end).without(&held);
+            leased_keys.all.iter().filter(is_own).map(|key| key.time(self.history.end)).collect();
+        let unheld = Times::from(self.first_fault()..self.history.end).without(&held);
         unheld.spans().find_map(|span| {
             let mut refused = campaigns.iter().filter(|call| span.contains(&call.sent));
             let first = refused.next()?;
@@ -96,7 +96,7 @@ impl Case<'_> {
         let is_unaware =
             attempts.iter().all(|call| call.method.queues() && call.ending != Ending::Answered);
         let since = tenure.start.at.max(last.ended);
-        let until = tenure.leased_key.time(self.record.end).end.min(tenure.lease.renewed.sent);
+        let until = tenure.leased_key.time(self.history.end).end.min(tenure.lease.renewed.sent);
         let wanted: Times =
             Self::waiters(leased_keys, tenure).map(|waiter| waiter.time(until)).collect();
         let time: u64 =
@@ -119,7 +119,7 @@ impl Case<'_> {
     /// whose lease it neither renews nor tries to revoke.
     fn forgotten_key(&self, leased_keys: &LeasedKeys, tenure: &Tenure) -> Option<Finding> {
         let Tenure { leased_key, lease, start } = tenure;
-        let (renewed, end) = (lease.renewed, leased_key.time(self.record.end).end);
+        let (renewed, end) = (lease.renewed, leased_key.time(self.history.end).end);
         let is_own = |waiter: &&LeasedKey| {
             let owner =
                 leased_keys.leases.get(&waiter.put.lease).map(|lease| &lease.renewed.client);

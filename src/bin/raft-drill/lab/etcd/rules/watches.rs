@@ -47,7 +47,8 @@ struct Series<'c, 'r> {
 impl Case<'_> {
     pub fn judge_watches(&self, judgement: &mut Judgement) {
         let mut all: BTreeMap<(&str, &Keys, Ms), Vec<&Watch>> = BTreeMap::new();
-        for watch in self.record.watches.iter().filter(|watch| watch.requested < self.record.end) {
+        for watch in self.history.watches.iter().filter(|watch| watch.requested < self.history.end)
+        {
             let exit = self.exit_after(&watch.client, watch.requested);
             all.entry((&watch.client, &watch.keys, exit)).or_default().push(watch);
         }
@@ -55,8 +56,8 @@ impl Case<'_> {
             return;
         }
         let knowledge = &Knowledge::new(self);
-        let changes = changes_by_keys(self.record, all.keys().map(|(_, keys, _)| *keys));
-        let writes = self.record.calls.iter().filter(|call| call.write.is_some());
+        let changes = changes_by_keys(self.history, all.keys().map(|(_, keys, _)| *keys));
+        let writes = self.history.calls.iter().filter(|call| call.write.is_some());
         let own_writes = &writes.map(|call| (&*call.client, call.revision)).collect();
         for ((_, keys, exit), mut watches) in all {
             watches.sort_by_key(|watch| watch.requested);
@@ -98,7 +99,7 @@ impl<'r> Series<'_, 'r> {
             findings.extend(self.skipped(watch, next).or_else(|| self.repeated(watch, next)));
             findings.extend(self.waited(watch, next));
         }
-        for fault in &self.case.record.faults {
+        for fault in &self.case.history.faults {
             let is_long = self.case.served.during(fault.from..fault.to) > self.case.limit;
             if !is_long || !matches!(fault.kind, Kind::Partition | Kind::OneWay | Kind::Silent) {
                 continue;
@@ -152,7 +153,7 @@ impl<'r> Series<'_, 'r> {
     /// monitors. Such a watch needs no warning, because the probe detects a failed election
     /// directly.
     fn is_for_election(&self, watch: &Watch) -> bool {
-        self.case.record.course.asks_leads
+        self.case.history.course.asks_leads
             && watch.keys.end.is_empty()
             && self.changes.iter().any(|change| change.lease != 0)
     }
@@ -165,7 +166,7 @@ impl<'r> Series<'_, 'r> {
 
     /// Whether the client cancelled `watch` while a fault of its member was delaying an event.
     fn has_timed_out(&self, watch: &Watch) -> bool {
-        let is_hit = fault_at(self.case.record, watch.ended)
+        let is_hit = fault_at(self.case.history, watch.ended)
             .is_some_and(|fault| fault.member == Some(watch.member) && watch.ended <= fault.to);
         let is_overdue = |change: &Change| change.at + QUIET < watch.ended;
         watch.ending == Ending::Cancelled
@@ -187,7 +188,7 @@ impl<'r> Series<'_, 'r> {
         let watch = last.filter(|last| self.is_broken(last)).or(refused).or(last)?;
         let (key, time) = (&watch.keys.key, case.fair.during(watch.ended..self.exit));
         // Exempt a watch of a key in a lock's queue, because a contender may stop waiting.
-        let is_queued = watch.keys.end.is_empty() && case.record.queues.contains(directory(key));
+        let is_queued = watch.keys.end.is_empty() && case.history.queues.contains(directory(key));
         let has_timed_out = self.has_timed_out(watch);
         if !(self.is_broken(watch) || has_timed_out) || time <= case.limit || is_queued {
             return None;
@@ -227,7 +228,7 @@ impl<'r> Series<'_, 'r> {
                 // watch opened before that fault.
                 let is_early = watches().any(|watch| watch.requested < case.first_fault());
                 let is_lasting = watches().any(|watch| !watch.delivered.is_empty())
-                    || is_early && case.record.course.changes_watched;
+                    || is_early && case.history.course.changes_watched;
                 let doubt =
                     doubt.or((!is_lasting).then_some("the client may have wanted only one event"));
                 doubt.or(has_timed_out.then_some("the client closed the watch itself"))
@@ -327,7 +328,7 @@ impl<'r> Series<'_, 'r> {
     /// longer than the recovery timeout.
     fn waited(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
         let case = self.case;
-        let fault = fault_at(case.record, watch.ended).filter(|fault| {
+        let fault = fault_at(case.history, watch.ended).filter(|fault| {
             fault.kind.refuses() && [watch.member, next.member].map(Some) == [fault.member; 2]
         })?;
         let time = case.served.during(watch.ended..fault.to);
@@ -374,7 +375,7 @@ impl<'r> Series<'_, 'r> {
         let is_waiting = fault.kind == Kind::Silent && here.len() == 1;
         // Ignore pings in the first second: gRPC sends them after data to measure bandwidth, not to
         // check liveness.
-        let pings = |id| case.record.pings.range((id, from + 1000)..=(id, fault.to + 1000));
+        let pings = |id| case.history.pings.range((id, from + 1000)..=(id, fault.to + 1000));
         let has_pinged = watch.connection.is_some_and(|id| pings(id).next().is_some());
         if time <= case.limit || fault.kind == Kind::Silent && has_pinged {
             return None;

@@ -128,13 +128,13 @@ impl<'r> Case<'r> {
     fn work(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Work<'r>> {
         // Expect no regular work from a command that exits successfully and is rerun. It is
         // probably a test suite, whose work keeps changing.
-        if self.restarts().len() > self.record.course.crashes.len() {
+        if self.restarts().len() > self.history.course.crashes.len() {
             return Vec::new();
         }
         let mut all = BTreeMap::<(Kind, Vec<u8>, &str), Vec<Beat>>::new();
         let mut writers = BTreeMap::<Vec<u8>, BTreeSet<&str>>::new();
         for (client, calls) in &self.calls {
-            let queues = |call: &Call| self.record.queues.contains(directory(&call.key));
+            let queues = |call: &Call| self.history.queues.contains(directory(&call.key));
             // Do not expect regular writes from an individual lock contender, which rightly stops
             // writing when another contender wins.
             let contends = calls
@@ -158,7 +158,7 @@ impl<'r> Case<'r> {
         all.retain(|(kind, pattern, _), _| {
             *kind != Kind::Share || writers.get(pattern).is_some_and(|all| all.len() > 1)
         });
-        for tenure in locks(self.record, leased_keys).flat_map(|(_, tenures)| tenures) {
+        for tenure in locks(self.history, leased_keys).flat_map(|(_, tenures)| tenures) {
             let (key, call) = (&tenure.leased_key.put.key[..], tenure.lease.renewed);
             if tenure.leased_key.is_queued {
                 let beat = Beat { at: tenure.start.at, key, call };
@@ -166,7 +166,7 @@ impl<'r> Case<'r> {
             }
         }
         let work = |((kind, ..), mut beats): ((Kind, _, _), Vec<Beat<'r>>)| {
-            beats.retain(|beat| beat.at < self.record.end);
+            beats.retain(|beat| beat.at < self.history.end);
             beats.sort_by_key(|beat| beat.at);
             beats.dedup_by(|later, kept| later.at - kept.at < BURST);
             (!beats.is_empty()).then_some(Work { kind, beats })
@@ -181,10 +181,10 @@ impl<'r> Case<'r> {
         for (index, last) in work.beats.iter().enumerate() {
             let exit = match work.kind {
                 Kind::Share => self.exit_after(&last.call.client, last.at),
-                _ => self.record.end,
+                _ => self.history.end,
             };
             let time = last.at..work.beats.get(index + 1).map_or(exit, |next| next.at);
-            let is_open = time.end == self.record.end;
+            let is_open = time.end == self.history.end;
             if time.end <= first_fault || !is_open && time.end <= time.start + self.limit {
                 continue;
             }
@@ -193,7 +193,7 @@ impl<'r> Case<'r> {
             if time.end <= due {
                 continue;
             }
-            let fault = fault_at(self.record, due);
+            let fault = fault_at(self.history, due);
             let Some(fault) = fault.filter(|fault| last.at <= fault.to + 1000) else { break };
             gaps.push(Gap { last: *last, time, pause, fault, is_open });
         }
@@ -223,7 +223,7 @@ impl<'r> Case<'r> {
                 !leased_key.is_queued || queues.insert(directory(&leased_key.put.key).to_vec());
             let is_kept = renewed > time.start.max(leased_key.put.at) + 2 * NOTICED_WITHIN
                 && renewed.saturating_add(ttl / 2) > time.end;
-            (is_first && !is_kept && time.end == self.record.end).then_some(renewed..time.end)
+            (is_first && !is_kept && time.end == self.history.end).then_some(renewed..time.end)
         };
         let early = leased_keys.all.iter().take_while(|key| key.put.at <= time.start + self.limit);
         let locks = early.filter(|key| key.is_queued || key.is_guarded);
