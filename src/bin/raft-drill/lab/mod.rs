@@ -4,9 +4,9 @@
 //! - `compose` makes the containers of a compose file the instances, and reaches them by a `relay`.
 //! - `testbed` injects each `fault`, on a request to the `server` or on the schedule of a `run`.
 //!   `outside` notices the faults that the user causes.
-//! - `record` stores probe results and the `ledger` of writes (`application`), traffic (`wire`) and
+//! - `history` stores probe results and the `ledger` of writes (`application`), traffic (`wire`) and
 //!   cluster state (`monitor`).
-//! - `judge` checks the record, and creates a `finding` for each mistake of the application.
+//! - `judge` checks the history, and creates a `finding` for each mistake of the application.
 //! - `verdict` decides whether the run passed, and `report` presents the result.
 
 mod check;
@@ -174,7 +174,7 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
 /// affect the exit code.
 fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     let (stage, standard) = (setup.stage(Mode::ByHand), setup.application.standard());
-    let record = runtime::runtime().block_on(async {
+    let history = runtime::runtime().block_on(async {
         let interrupted = interruption()?;
         let lab = setup.start(stage.clone(), Mode::ByHand, None).await?;
         lab.site.load.figures().running = has_load;
@@ -184,13 +184,13 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
         stage.history().end = stage.now();
         lab.site.testbed.heal();
         lab.site.conclude_writes().await?;
-        let mut record = stage.history().clone();
-        record.close(stage.now());
-        Ok::<_, String>(record)
+        let mut history = stage.history().clone();
+        history.close(stage.now());
+        Ok::<_, String>(history)
     })?;
-    if !record.calls.is_empty() {
-        let verdict = verdict::decide(&record, &standard);
-        Report::of_open_lab(&record, &verdict).print();
+    if !history.calls.is_empty() {
+        let verdict = verdict::decide(&history, &standard);
+        Report::of_open_lab(&history, &verdict).print();
     }
     Ok(())
 }

@@ -51,14 +51,14 @@ pub async fn run(testbed: &Testbed) -> ! {
         tokio::time::sleep(INTERVAL).await;
         count += 1;
         let changes: Vec<Change> = {
-            let record = &mut *testbed.stage.history();
-            store.follow(record);
-            let rest = record.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
+            let history = &mut *testbed.stage.history();
+            store.follow(history);
+            let rest = history.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
             let turn: Vec<&Keys> = rest.take(CHANGES_AT_ONCE).collect();
             last = turn.get(CHANGES_AT_ONCE - 1).map(|keys| (*keys).clone());
-            let changes = store.changes(&turn, record);
-            if record.course.invented_key.is_none() {
-                record.course.invented_key = store.counters.first().cloned();
+            let changes = store.changes(&turn, history);
+            if history.course.invented_key.is_none() {
+                history.course.invented_key = store.counters.first().cloned();
             }
             changes
         };
@@ -72,8 +72,8 @@ pub async fn run(testbed: &Testbed) -> ! {
 }
 
 impl Store {
-    fn follow(&mut self, record: &History) {
-        for change in &record.changes[self.changes_seen..] {
+    fn follow(&mut self, history: &History) {
+        for change in &history.changes[self.changes_seen..] {
             if change.is_delete {
                 self.existing.remove(&change.key);
             } else {
@@ -81,31 +81,32 @@ impl Store {
             }
             self.ever_leased.extend((change.lease != 0).then(|| change.key.clone()));
         }
-        for call in &record.calls[self.calls_seen..] {
+        for call in &history.calls[self.calls_seen..] {
             if call.applied_write().is_some_and(|write| write.is_guarded) {
                 *self.guarded_writes.entry(call.key.clone()).or_default() += 1;
             }
         }
-        self.changes_seen = record.changes.len();
-        self.calls_seen = record.calls.len();
+        self.changes_seen = history.changes.len();
+        self.calls_seen = history.calls.len();
     }
 
     /// Finds a key in `keys` that is safe to rewrite. Lock keys and conditionally written keys are
     /// unsafe, because the application compares their revisions. The exception is an unleased key
     /// with a single conditional write, which only created the key.
-    fn rewritable(&self, keys: &Keys, record: &History) -> Option<&Vec<u8>> {
+    fn rewritable(&self, keys: &Keys, history: &History) -> Option<&Vec<u8>> {
         let mut existing =
             self.existing.range(keys.key.clone()..).take_while(|key| keys.contains(key));
         existing.find(|key| {
             let allowed = usize::from(!self.ever_leased.contains(*key));
             self.guarded_writes.get(*key).is_none_or(|count| *count <= allowed)
-                && !record.queues.contains(directory(key))
+                && !history.queues.contains(directory(key))
                 && !self.counters.contains(*key)
         })
     }
 
-    fn changes(&mut self, turn: &[&Keys], record: &History) -> Vec<Change> {
-        let may_create = record.watched.iter().all(|keys| self.rewritable(keys, record).is_none());
+    fn changes(&mut self, turn: &[&Keys], history: &History) -> Vec<Change> {
+        let may_create =
+            history.watched.iter().all(|keys| self.rewritable(keys, history).is_none());
         let mut change = |keys: &&Keys| {
             let is_single = keys.end.is_empty();
             let counter = if is_single { keys.key.clone() } else { [&keys.key, NAME].concat() };
@@ -116,12 +117,12 @@ impl Store {
                     Change::Count(counter)
                 });
             }
-            if let Some(key) = self.rewritable(keys, record) {
+            if let Some(key) = self.rewritable(keys, history) {
                 return Some(Change::Rewrite(key.clone()));
             }
             // Never create a lock's key: without a lease, it would hold the lock for ever.
             let is_lock =
-                self.ever_leased.contains(&counter) || record.queues.contains(directory(&counter));
+                self.ever_leased.contains(&counter) || history.queues.contains(directory(&counter));
             let is_free = keys.contains(&counter) && !is_lock && !self.existing.contains(&counter);
             (may_create && is_free).then(|| {
                 self.counters.insert(counter.clone());
@@ -167,7 +168,7 @@ mod tests {
         };
         let set = |keys: &str| keys.split(' ').map(Vec::from).collect::<BTreeSet<_>>();
         let watched = watched.iter().map(keys).collect();
-        let record = History { queues: set("lock/"), watched, ..History::default() };
+        let history = History { queues: set("lock/"), watched, ..History::default() };
         let mut store = Store {
             existing: set("routes/a services/a lock/7 leader jobs/a jobs/b"),
             ever_leased: set("services/a lock/7 leader old-leader"),
@@ -180,7 +181,7 @@ mod tests {
             Change::Rewrite(key) => format!("rewrite {}", key.escape_ascii()),
             Change::Count(key) => format!("count {}", key.escape_ascii()),
         };
-        let changes = store.changes(&record.watched.iter().collect::<Vec<_>>(), &record);
+        let changes = store.changes(&history.watched.iter().collect::<Vec<_>>(), &history);
         changes.into_iter().map(word).collect::<Vec<_>>().join(", ")
     }
 

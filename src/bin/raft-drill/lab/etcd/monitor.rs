@@ -47,14 +47,14 @@ pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
 async fn follow_processes(stage: Arc<Stage>) {
     loop {
         sleep(LEASES_INTERVAL).await;
-        let (now, record) = (stage.now(), &mut *stage.history());
+        let (now, history) = (stage.now(), &mut *stage.history());
         let mut present = BTreeSet::new();
-        for process in record.processes.iter_mut().filter(|process| process.ended.is_none()) {
+        for process in history.processes.iter_mut().filter(|process| process.ended.is_none()) {
             process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
             present.extend(process.instance.filter(|_| process.ended.is_none()));
         }
-        if matches!(record.roster, Roster::Declared | Roster::Discovered) {
-            for (index, instance) in record.instances.iter_mut().enumerate() {
+        if matches!(history.roster, Roster::Declared | Roster::Discovered) {
+            for (index, instance) in history.instances.iter_mut().enumerate() {
                 if !present.contains(&InstanceId::from_index(index)) {
                     instance.end_life(now);
                 }
@@ -84,13 +84,13 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
 }
 
 fn note_role(
-    record: &mut History,
+    history: &mut History,
     views: &[Option<(u64, u64)>],
     voters: usize,
     member: usize,
     at: Ms,
 ) {
-    let ids = record.ids.clone();
+    let ids = history.ids.clone();
     let claims = |member: usize| views[member].filter(|(id, _)| *id == ids[member]);
     let role = match views[member] {
         None => Role::Unreachable,
@@ -98,19 +98,19 @@ fn note_role(
         Some(_) if claims(member).is_some() => Role::Leader,
         Some(_) => Role::Follower,
     };
-    if record.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
-        record.lanes[member].push((at, role));
+    if history.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
+        history.lanes[member].push((at, role));
     }
     // A deposed leader may still claim the role, so a claim counts only with a quorum.
     let has_quorum =
         |claim| 2 * views[..voters].iter().filter(|view| **view == claim).count() > voters;
     let leader =
         (0..views.len()).find(|index| claims(*index).is_some() && has_quorum(claims(*index)));
-    record.leader = leader;
+    history.leader = leader;
     if let Some((leader, (_, term))) = leader.zip(leader.and_then(claims))
-        && record.elections.last().is_none_or(|last| last.term < term)
+        && history.elections.last().is_none_or(|last| last.term < term)
     {
-        record.elections.push(Election { at_ms: at, leader: member_name(leader), term });
+        history.elections.push(Election { at_ms: at, leader: member_name(leader), term });
     }
 }
 
@@ -137,11 +137,11 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
             .and_then(|answer| answer.header)
             .map(|head| head.raft_term);
         let is_same_term = std::mem::replace(&mut previous, term) == term;
-        let (now, mut record) = (stage.now(), stage.history());
-        match record.serving.last_mut() {
+        let (now, mut history) = (stage.now(), stage.history());
+        match history.serving.last_mut() {
             _ if term.is_none() => {}
             Some(last) if is_same_term && now - last.end <= PROBE_GAP_MAX => last.end = now,
-            _ => record.serving.push(now..now),
+            _ => history.serving.push(now..now),
         }
     }
 }
@@ -154,20 +154,20 @@ async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
         let Ok(LeaseLeasesResponse { leases, .. }) = list else { continue };
         let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
         let now = stage.now();
-        let record = &mut *stage.history();
-        let ended: Vec<i64> = record.leases.difference(&leases).copied().collect();
+        let history = &mut *stage.history();
+        let ended: Vec<i64> = history.leases.difference(&leases).copied().collect();
         for id in ended {
-            record.ttls_s.remove(&id);
-            if record.admits(size_of::<(i64, Ms)>()) {
-                record.lease_ends.insert(id, now);
+            history.ttls_s.remove(&id);
+            if history.admits(size_of::<(i64, Ms)>()) {
+                history.lease_ends.insert(id, now);
             }
         }
         // If a lease reappears, forget that it had ended. It may have been missing only because a
         // newly started leader had not applied the lease's grant yet.
-        for id in leases.difference(&record.leases) {
-            record.lease_ends.remove(id);
+        for id in leases.difference(&history.leases) {
+            history.lease_ends.remove(id);
         }
-        record.leases = leases;
+        history.leases = leases;
     }
 }
 
@@ -205,10 +205,10 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
             *next = response.compact_revision;
             return None;
         }
-        let mut record = stage.history();
+        let mut history = stage.history();
         if response.canceled {
-            if !record.course.needs_login {
-                record.go_blind(LOGIN);
+            if !history.course.needs_login {
+                history.go_blind(LOGIN);
             }
             return None;
         }
@@ -216,8 +216,8 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
             let is_delete = event.r#type != 0;
             let kv = event.kv?;
             let (revision, key, lease) = (kv.mod_revision, kv.key.to_vec(), kv.lease);
-            if record.admits(size_of::<Change>() + key.len()) {
-                record.changes.push(Change { at: stage.now(), revision, key, is_delete, lease });
+            if history.admits(size_of::<Change>() + key.len()) {
+                history.changes.push(Change { at: stage.now(), revision, key, is_delete, lease });
             }
             *next = revision + 1;
         }

@@ -29,12 +29,12 @@ pub struct Watcher {
 impl Watcher {
     /// Returns the fault that an instance has just suffered, if that instance led until then.
     /// `limit` is the recovery timeout.
-    pub fn look(&mut self, record: &mut History, now: Ms, limit: Ms) -> Option<Fault> {
-        if !record.needs_failover() || record.end != 0 {
+    pub fn look(&mut self, history: &mut History, now: Ms, limit: Ms) -> Option<Fault> {
+        if !history.needs_failover() || history.end != 0 {
             return None;
         }
         let is_up = || {
-            let awaited = warm_up::awaited(record, now);
+            let awaited = warm_up::awaited(history, now);
             matches!(
                 awaited,
                 None | Some(Awaited::AllReady(_) | Awaited::SteadyTraffic | Awaited::LateRequest)
@@ -43,21 +43,21 @@ impl Watcher {
         self.up_since = self.up_since.or_else(|| is_up().then_some(now));
         let since = self.up_since?.max(now.saturating_sub(LATELY));
         let active =
-            record.faults.iter().filter(|fault| fault.kind == Kind::Outside && !fault.ended);
+            history.faults.iter().filter(|fault| fault.kind == Kind::Outside && !fault.ended);
         let struck: Vec<_> =
             active.filter_map(|fault| Some((fault.instance?, fault.from))).collect();
         for (id, led) in struck {
-            note_vanishing(record, id, led, now);
+            note_vanishing(history, id, led, now);
         }
-        let ids = (0..record.instances.len()).map(InstanceId::from_index);
+        let ids = (0..history.instances.len()).map(InstanceId::from_index);
         let former: Vec<_> =
-            ids.filter_map(|id| Some((id, last_led(record, id, since)?))).collect();
+            ids.filter_map(|id| Some((id, last_led(history, id, since)?))).collect();
         former.into_iter().find_map(|(id, led)| {
-            note_vanishing(record, id, led, now);
-            is_lost(record, id, led, now, limit).then(|| {
-                let from = led.max(record.faults.last().map_or(0, |fault| fault.from));
+            note_vanishing(history, id, led, now);
+            is_lost(history, id, led, now, limit).then(|| {
+                let from = led.max(history.faults.last().map_or(0, |fault| fault.from));
                 let duration = Kind::Outside.default_duration();
-                let fault = Fault::new(record.faults.len(), Kind::Outside, from, duration);
+                let fault = Fault::new(history.faults.len(), Kind::Outside, from, duration);
                 Fault { instance: Some(id), ..fault }
             })
         })
@@ -65,12 +65,12 @@ impl Watcher {
 }
 
 /// The latest moment since `since` at which the instance led, unless a fault explains its end.
-fn last_led(record: &History, id: InstanceId, since: Ms) -> Option<Ms> {
-    let instance = &record.instances[id.index()];
-    let led = if record.course.asks_leads {
+fn last_led(history: &History, id: InstanceId, since: Ms) -> Option<Ms> {
+    let instance = &history.instances[id.index()];
+    let led = if history.course.asks_leads {
         instance.leads.periods.iter().rfind(|period| period.answer == Answer::Yes)?.last.end
     } else {
-        let own = record.ledger.acknowledgements(since).filter(|(_, other)| *other == id);
+        let own = history.ledger.acknowledgements(since).filter(|(_, other)| *other == id);
         own.map(|(at, _)| at).max()?
     };
     // A probe that reads a file keeps saying yes after the instance's exit.
@@ -80,32 +80,33 @@ fn last_led(record: &History, id: InstanceId, since: Ms) -> Option<Ms> {
         let deposes = fault.hits(id) || fault.kind.is_outage() || ends_leases;
         deposes && (led <= fault.to || !fault.ended)
     };
-    (led >= since).then_some(led).filter(|_| !record.faults.iter().any(explains))
+    (led >= since).then_some(led).filter(|_| !history.faults.iter().any(explains))
 }
 
 /// Ends the life of an instance on another host, if it has vanished since it `led`. The lab sees no
 /// process there, but a live instance would campaign again. The probe of a stopped container may
 /// hang, so its last yes counts only until another instance leads.
-fn note_vanishing(record: &mut History, id: InstanceId, led: Ms, now: Ms) {
-    let mut processes = record.processes.iter().filter(|process| process.instance == Some(id));
+fn note_vanishing(history: &mut History, id: InstanceId, led: Ms, now: Ms) {
+    let mut processes = history.processes.iter().filter(|process| process.instance == Some(id));
     let is_unconnected = processes.all(|process| {
         process.pid.is_none() && process.connections.iter().all(|count| *count == 0)
     });
-    let mut calls = record.calls.iter().rev().take_while(|call| call.ended > led);
-    let heard = calls.find(|call| record.instance_of(&call.client) == Some(id));
+    let mut calls = history.calls.iter().rev().take_while(|call| call.ended > led);
+    let heard = calls.find(|call| history.instance_of(&call.client) == Some(id));
     let heard = heard.map_or(led, |call| call.ended);
-    let is_watched = record.roster == Roster::Started;
-    if !is_watched && is_unconnected && heard + QUIET < now && record.leaders(now) != [id] {
-        record.instances[id.index()].end_life(heard);
+    let is_watched = history.roster == Roster::Started;
+    if !is_watched && is_unconnected && heard + QUIET < now && history.leaders(now) != [id] {
+        history.instances[id.index()].end_life(heard);
     }
 }
 
 /// Whether the instance that `led` is dead, or has stopped leading long after any other fault.
-fn is_lost(record: &History, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bool {
-    let is_calm = record.faults.iter().all(|fault| fault.ended && fault.to + limit + ABSENCE < led);
+fn is_lost(history: &History, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bool {
+    let is_calm =
+        history.faults.iter().all(|fault| fault.ended && fault.to + limit + ABSENCE < led);
     // A slow probe is no loss, unless another instance leads meanwhile.
-    let is_absent = led + ABSENCE < now && record.leaders(now) != [id];
-    !record.instances[id.index()].is_running() || is_calm && is_absent
+    let is_absent = led + ABSENCE < now && history.leaders(now) != [id];
+    !history.instances[id.index()].is_running() || is_calm && is_absent
 }
 
 #[cfg(test)]
@@ -120,32 +121,32 @@ mod tests {
     fn record(answer: Answer) -> History {
         let lives = vec![Life { began: 0, served: Some(1), ended: None }];
         let instances = vec![Instance { lives, ..Instance::default() }; 2];
-        let mut record = History { instances, roster: Roster::Declared, ..History::default() };
-        record.course.asks_leads = true;
-        record.instances[0].leads.add(29_999..30_000, Yes, String::new());
+        let mut history = History { instances, roster: Roster::Declared, ..History::default() };
+        history.course.asks_leads = true;
+        history.instances[0].leads.add(29_999..30_000, Yes, String::new());
         if answer != Yes {
-            record.instances[0].leads.add(30_200..30_201, answer, String::new());
+            history.instances[0].leads.add(30_200..30_201, answer, String::new());
         }
         let instance = Some(InstanceId::FIRST);
-        record.processes = vec![Process { pid: Some(7), instance, ..Process::default() }];
-        record.clients.insert("".into(), 0);
-        record
+        history.processes = vec![Process { pid: Some(7), instance, ..Process::default() }];
+        history.clients.insert("".into(), 0);
+        history
     }
 
-    fn kill(record: &mut History) {
-        record.instances[0].end_life(30_100);
+    fn kill(history: &mut History) {
+        history.instances[0].end_life(30_100);
     }
 
-    fn add_fault(record: &mut History, kind: Kind, to: Ms) {
+    fn add_fault(history: &mut History, kind: Kind, to: Ms) {
         let instance = kind.hits_instance().then_some(InstanceId::FIRST);
-        record.faults.push(Fault { instance, ..Fault::sample(kind, None, 10_000, to) });
+        history.faults.push(Fault { instance, ..Fault::sample(kind, None, 10_000, to) });
     }
 
     /// The second at which the watcher reports the first instance.
-    fn noticed(record: &mut History) -> Option<Ms> {
+    fn noticed(history: &mut History) -> Option<Ms> {
         let mut watcher = Watcher { up_since: Some(0) };
         (31..60).find(|second| {
-            let fault = watcher.look(record, second * 1000, 11_000);
+            let fault = watcher.look(history, second * 1000, 11_000);
             assert!(
                 fault.iter().all(|fault| fault.hits(InstanceId::FIRST) && fault.from == 30_000)
             );
@@ -215,44 +216,44 @@ mod tests {
             ),
         ];
         for (name, answer, edit, expected) in rows {
-            let mut record = record(answer);
-            edit(&mut record);
-            assert_eq!(noticed(&mut record), expected, "{name}");
+            let mut history = record(answer);
+            edit(&mut history);
+            assert_eq!(noticed(&mut history), expected, "{name}");
         }
     }
 
     #[test]
     fn one_loss_is_one_fault() {
-        let (mut record, mut watcher) = (record(Silence), Watcher { up_since: Some(0) });
-        kill(&mut record);
-        let fault = watcher.look(&mut record, 31_000, 11_000).unwrap();
-        record.faults.push(Fault { to: 32_000, ended: true, ..fault });
-        assert!(watcher.look(&mut record, 33_000, 11_000).is_none());
+        let (mut history, mut watcher) = (record(Silence), Watcher { up_since: Some(0) });
+        kill(&mut history);
+        let fault = watcher.look(&mut history, 31_000, 11_000).unwrap();
+        history.faults.push(Fault { to: 32_000, ended: true, ..fault });
+        assert!(watcher.look(&mut history, 33_000, 11_000).is_none());
     }
 
     #[test]
     fn container_whose_probe_hangs_is_dead_once_another_instance_leads() {
-        let (mut record, mut watcher) = (record(Yes), Watcher { up_since: Some(0) });
-        record.processes[0].pid = None;
-        assert!(watcher.look(&mut record, 33_000, 11_000).is_none());
-        record.instances[1].leads.add(33_000..33_001, Yes, String::new());
-        record.calls = vec![Call { ended: 33_000, ..Call::default() }];
-        let fault = watcher.look(&mut record, 34_000, 11_000).unwrap();
-        record.faults.push(fault);
-        assert!(record.instances[0].is_running(), "the instance has just called");
-        watcher.look(&mut record, 36_000, 11_000);
-        assert!(!record.instances[0].is_running());
+        let (mut history, mut watcher) = (record(Yes), Watcher { up_since: Some(0) });
+        history.processes[0].pid = None;
+        assert!(watcher.look(&mut history, 33_000, 11_000).is_none());
+        history.instances[1].leads.add(33_000..33_001, Yes, String::new());
+        history.calls = vec![Call { ended: 33_000, ..Call::default() }];
+        let fault = watcher.look(&mut history, 34_000, 11_000).unwrap();
+        history.faults.push(fault);
+        assert!(history.instances[0].is_running(), "the instance has just called");
+        watcher.look(&mut history, 36_000, 11_000);
+        assert!(!history.instances[0].is_running());
     }
 
     #[test]
     fn leader_in_a_container_is_dead_once_it_has_no_connection_and_no_call() {
         let is_dead = |connections, last_call| {
-            let mut record = record(Silence);
-            record.processes[0].pid = None;
-            record.processes[0].connections = vec![connections];
-            record.calls = vec![Call { ended: last_call, ..Call::default() }];
-            noticed(&mut record).unwrap();
-            !record.instances[0].is_running()
+            let mut history = record(Silence);
+            history.processes[0].pid = None;
+            history.processes[0].connections = vec![connections];
+            history.calls = vec![Call { ended: last_call, ..Call::default() }];
+            noticed(&mut history).unwrap();
+            !history.instances[0].is_running()
         };
         assert_eq!(
             [is_dead(0, 30_000), is_dead(1, 30_000), is_dead(0, 33_000)],

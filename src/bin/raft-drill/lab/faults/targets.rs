@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often `reach_goal` polls the record, which has no change notification.
+/// How often `reach_goal` polls the history, which has no change notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a fault continues after the takeover or lease expiry. This is long enough to prove
 /// `two-leaders`.
@@ -38,7 +38,7 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
 /// The instance that `target` names. If that instance takes writes, this returns just after its
 /// next acknowledgement, because a fault then meets a write that is not yet safe.
 pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
-    let queue = stage.review(move |record| lock_queue(record, limit)).await;
+    let queue = stage.review(move |history| lock_queue(history, limit)).await;
     let id = choose(&stage.history(), target, &queue, stage.now(), stage.is_scheduled)?;
     let began = stage.now();
     let is_awaited = || {
@@ -54,10 +54,10 @@ pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceI
 
 /// The instance that leads. The holder of a lock decides if the application does not say, or if
 /// several instances acknowledge writes.
-fn leader(record: &History, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
-    let leaders = record.leaders(now);
+fn leader(history: &History, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
+    let leaders = history.leaders(now);
     let is_decisive = |holder: &InstanceId| {
-        !record.course.asks_leads && (!record.course.asks_write || leaders.contains(holder))
+        !history.course.asks_leads && (!history.course.asks_write || leaders.contains(holder))
     };
     queue.holder.filter(is_decisive).or(leaders.first().copied())
 }
@@ -65,16 +65,16 @@ fn leader(record: &History, queue: &LockQueue, now: Ms) -> Option<InstanceId> {
 /// Resolves `target` to a running instance. If no leader is known and `may_guess` is set, the first
 /// running instance counts as the leader, so that a scheduled run can continue.
 fn choose(
-    record: &History,
+    history: &History,
     target: &str,
     queue: &LockQueue,
     now: Ms,
     may_guess: bool,
 ) -> Result<InstanceId, String> {
-    let running = || record.numbered().filter(|(_, instance)| instance.is_running());
-    let leader = leader(record, queue, now);
+    let running = || history.numbered().filter(|(_, instance)| instance.is_running());
+    let leader = leader(history, queue, now);
     let leader = leader.or(running().map(|(id, _)| id).next().filter(|_| may_guess));
-    let advice = if record.course.knows_leader() { "" } else { "give the lab --leads, or " };
+    let advice = if history.course.knows_leader() { "" } else { "give the lab --leads, or " };
     let unknown = || format!("no instance is known to lead: {advice}name an instance's number");
     match target {
         "leader" => leader.ok_or_else(unknown),
@@ -100,10 +100,10 @@ fn choose(
 }
 
 /// The member at which the application's leader has last renewed a lease.
-pub fn member_of_leader(record: &History, now: Ms) -> Option<usize> {
-    let leader = *record.leaders(now).first()?;
-    let mut renewals = record.calls.iter().rev().filter(|call| call.ttl_s > 0);
-    Some(renewals.find(|call| record.instance_of(&call.client) == Some(leader))?.member)
+pub fn member_of_leader(history: &History, now: Ms) -> Option<usize> {
+    let leader = *history.leaders(now).first()?;
+    let mut renewals = history.calls.iter().rev().filter(|call| call.ttl_s > 0);
+    Some(renewals.find(|call| history.instance_of(&call.client) == Some(leader))?.member)
 }
 
 /// An active fault that targets an instance. Dropping it resumes any frozen processes.
@@ -129,18 +129,18 @@ impl<'s> Strike<'s> {
     ///
     /// `expiring` are the leases of all clients that could expire during `fault`.
     pub fn begin(stage: &'s Stage, fault: &Fault, expiring: &BTreeSet<i64>) -> Option<Self> {
-        let (id, record) = (fault.instance?, stage.history());
-        let calls = record.calls.iter().filter(|call| expiring.contains(&call.lease));
-        let calls = calls.filter(|call| record.instance_of(&call.client) == Some(id));
+        let (id, history) = (fault.instance?, stage.history());
+        let calls = history.calls.iter().filter(|call| expiring.contains(&call.lease));
+        let calls = calls.filter(|call| history.instance_of(&call.client) == Some(id));
         let leases = calls.map(|call| call.lease).collect();
-        let instance = &record.instances[id.index()];
+        let instance = &history.instances[id.index()];
         let awaits_successor = fault.kind == Kind::Outside
-            || record.needs_failover() && record.leaders(fault.from).contains(&id);
-        let is_shared = !record.course.asks_leads && record.leaders(fault.from).len() > 1;
-        let callers = record.processes.iter().filter(|process| process.ended.is_none());
+            || history.needs_failover() && history.leaders(fault.from).contains(&id);
+        let is_shared = !history.course.asks_leads && history.leaders(fault.from).len() > 1;
+        let callers = history.processes.iter().filter(|process| process.ended.is_none());
         let callers: BTreeSet<i32> = callers.filter_map(|process| process.pid).collect();
         let launch = instance.launch.clone();
-        drop(record);
+        drop(history);
         let (began, frozen_groups, survivors) = (stage.now(), BTreeSet::new(), BTreeSet::new());
         let mut strike = Self {
             stage,
@@ -191,26 +191,26 @@ impl<'s> Strike<'s> {
         let mut stepped_down = None;
         loop {
             sleep(POLL_INTERVAL).await;
-            let (now, record) = (stage.now(), stage.history());
-            if !record.leaders(now).contains(&self.id) {
+            let (now, history) = (stage.now(), stage.history());
+            if !history.leaders(now).contains(&self.id) {
                 stepped_down.get_or_insert(now);
             }
             let is_reached = if self.kind == Kind::Outside {
-                !record.leaders(now).is_empty() || now >= began + allowance
+                !history.leaders(now).is_empty() || now >= began + allowance
             } else if self.awaits_successor {
-                self.is_replaced(&record, now) || now >= stepped_down.unwrap_or(began) + allowance
+                self.is_replaced(&history, now) || now >= stepped_down.unwrap_or(began) + allowance
             } else if self.leases.is_empty() {
                 now >= began + AFTER_GOAL
             } else {
-                self.leases.iter().all(|lease| !record.ttls_s.contains_key(lease))
+                self.leases.iter().all(|lease| !history.ttls_s.contains_key(lease))
             };
             if is_reached {
                 break;
             }
         }
         let is_dead_and_replaced = {
-            let record = stage.history();
-            self.has_vacated(&record) && self.has_successor(&record, stage.now())
+            let history = stage.history();
+            self.has_vacated(&history) && self.has_successor(&history, stage.now())
         };
         let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
         sleep(Duration::from_millis(remaining)).await;
@@ -218,26 +218,26 @@ impl<'s> Strike<'s> {
 
     /// Whether another instance leads. An acknowledgement counts only for a write that was sent
     /// during the fault, because a standby may have forwarded the earlier ones.
-    fn has_successor(&self, record: &History, now: Ms) -> bool {
-        let mut sent = record.ledger.sent_since(self.began).iter();
-        record.leaders(now).iter().any(|id| *id != self.id)
-            && (record.course.asks_leads
+    fn has_successor(&self, history: &History, now: Ms) -> bool {
+        let mut sent = history.ledger.sent_since(self.began).iter();
+        history.leaders(now).iter().any(|id| *id != self.id)
+            && (history.course.asks_leads
                 || sent.any(|entry| entry.instance != self.id && entry.acknowledged().is_some()))
     }
 
     /// Whether the instance is dead, and any other leader must therefore be its successor.
-    fn has_vacated(&self, record: &History) -> bool {
-        !self.is_shared && !record.instances[self.id.index()].is_running()
+    fn has_vacated(&self, history: &History) -> bool {
+        !self.is_shared && !history.instances[self.id.index()].is_running()
     }
 
     /// Whether another instance has become the leader, and the faulty instance is dead or has lost
     /// a lease (if it had any). A new leader alone is not enough, because a lock may change hands
     /// just as the fault begins.
-    fn is_replaced(&self, record: &History, now: Ms) -> bool {
-        let has_ended = |lease| !record.ttls_s.contains_key(lease);
+    fn is_replaced(&self, history: &History, now: Ms) -> bool {
+        let has_ended = |lease| !history.ttls_s.contains_key(lease);
         self.awaits_successor
-            && self.has_successor(record, now)
-            && (self.has_vacated(record)
+            && self.has_successor(history, now)
+            && (self.has_vacated(history)
                 || self.leases.is_empty()
                 || self.leases.iter().any(has_ended))
     }
@@ -264,47 +264,47 @@ mod tests {
 
     #[test]
     fn fault_target_resolves_to_the_leader_a_standby_or_a_numbered_instance() {
-        let mut record = History { instances: vec![Instance::default(); 3], ..History::default() };
-        record.instances[..2].iter_mut().for_each(|instance| instance.begin_life(0));
+        let mut history = History { instances: vec![Instance::default(); 3], ..History::default() };
+        history.instances[..2].iter_mut().for_each(|instance| instance.begin_life(0));
         let second = Some(InstanceId::from_index(1));
-        let chosen = |record: &History, holder, may_guess| {
+        let chosen = |history: &History, holder, may_guess| {
             let queue = LockQueue { holder, waiters: Vec::new() };
             ["leader", "standby", "2", "3", "node1"].map(|target| {
-                choose(record, target, &queue, 0, may_guess)
+                choose(history, target, &queue, 0, may_guess)
                     .map_or("-".to_owned(), InstanceId::number)
             })
         };
-        assert_eq!(chosen(&record, None, false), ["-", "-", "2", "-", "-"]);
-        assert_eq!(chosen(&record, None, true)[..2], ["1", "2"]);
-        assert_eq!(chosen(&record, second, false)[..2], ["2", "1"]);
-        record.course.asks_leads = true;
-        record.instances[0].leads.add(0..1, Answer::Yes, String::new());
-        assert_eq!(chosen(&record, second, false)[..2], ["1", "2"]);
-        record.instances[1].leads.add(5..6, Answer::Yes, String::new());
-        assert_eq!(chosen(&record, None, false)[..2], ["2", "1"]);
+        assert_eq!(chosen(&history, None, false), ["-", "-", "2", "-", "-"]);
+        assert_eq!(chosen(&history, None, true)[..2], ["1", "2"]);
+        assert_eq!(chosen(&history, second, false)[..2], ["2", "1"]);
+        history.course.asks_leads = true;
+        history.instances[0].leads.add(0..1, Answer::Yes, String::new());
+        assert_eq!(chosen(&history, second, false)[..2], ["1", "2"]);
+        history.instances[1].leads.add(5..6, Answer::Yes, String::new());
+        assert_eq!(chosen(&history, None, false)[..2], ["2", "1"]);
     }
 
     #[test]
     fn without_leads_the_leader_is_the_instance_that_acknowledges() {
         let [first, second] = [0, 1].map(InstanceId::from_index);
-        let mut record = History { instances: vec![Instance::default(); 2], ..History::default() };
-        record.instances.iter_mut().for_each(|instance| instance.begin_life(0));
-        record.course.asks_write = true;
+        let mut history = History { instances: vec![Instance::default(); 2], ..History::default() };
+        history.instances.iter_mut().for_each(|instance| instance.begin_life(0));
+        history.course.asks_write = true;
         for (id, at) in [(first, 1000), (second, 2000)] {
-            let index = record.ledger.send(id, at);
-            record.ledger.entries[index].reply = Reply::Acknowledged(at);
+            let index = history.ledger.send(id, at);
+            history.ledger.entries[index].reply = Reply::Acknowledged(at);
         }
-        let chosen = |record: &History, holder, now| {
-            leader(record, &LockQueue { holder, waiters: Vec::new() }, now)
+        let chosen = |history: &History, holder, now| {
+            leader(history, &LockQueue { holder, waiters: Vec::new() }, now)
         };
-        assert_eq!(chosen(&record, Some(first), 3500), Some(second));
-        assert_eq!(chosen(&record, Some(first), 9000), None);
-        assert_eq!(chosen(&record, Some(second), 2500), Some(second), "both acknowledge");
-        assert_eq!(chosen(&record, None, 2500), Some(first));
-        record
+        assert_eq!(chosen(&history, Some(first), 3500), Some(second));
+        assert_eq!(chosen(&history, Some(first), 9000), None);
+        assert_eq!(chosen(&history, Some(second), 2500), Some(second), "both acknowledge");
+        assert_eq!(chosen(&history, None, 2500), Some(first));
+        history
             .faults
             .push(Fault { instance: Some(first), ..Fault::sample(Kind::CutOff, None, 0, 1) });
-        assert_eq!(chosen(&record, None, 2500), Some(second), "the faults take turns");
+        assert_eq!(chosen(&history, None, 2500), Some(second), "the faults take turns");
     }
 
     #[test]
@@ -328,8 +328,8 @@ mod tests {
 
     #[test]
     fn standby_target_resolves_to_the_first_running_instance_that_waits_for_the_lock() {
-        let mut record = History { instances: vec![Instance::default(); 4], ..History::default() };
-        record.instances[..3].iter_mut().for_each(|instance| instance.begin_life(0));
+        let mut history = History { instances: vec![Instance::default(); 4], ..History::default() };
+        history.instances[..3].iter_mut().for_each(|instance| instance.begin_life(0));
         let [leader, second, third, dead] = [0, 1, 2, 3].map(InstanceId::from_index);
         for (waiters, standby) in [
             (vec![third, second], third),
@@ -338,7 +338,7 @@ mod tests {
             (vec![], second),
         ] {
             let queue = LockQueue { holder: Some(leader), waiters };
-            assert_eq!(choose(&record, "standby", &queue, 0, false), Ok(standby), "{queue:?}");
+            assert_eq!(choose(&history, "standby", &queue, 0, false), Ok(standby), "{queue:?}");
         }
     }
 }

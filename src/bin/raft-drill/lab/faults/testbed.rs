@@ -126,8 +126,8 @@ impl Testbed {
 
     async fn is_settled(&self) -> bool {
         let followed = join_all(self.links.iter().map(|link| self.followed(link))).await;
-        let record = self.stage.history();
-        record.leader.is_some_and(|at| followed.iter().all(|id| *id == Some(record.ids[at])))
+        let history = self.stage.history();
+        history.leader.is_some_and(|at| followed.iter().all(|id| *id == Some(history.ids[at])))
     }
 
     /// Waits until all members are ready, under one leader.
@@ -172,15 +172,15 @@ impl Testbed {
         let most =
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
         let (busiest, watched, pinned) = {
-            let record = self.stage.history();
+            let history = self.stage.history();
             let mut watches = vec![0; self.stage.size];
-            for watch in record.open_watches.values().filter(|watch| watch.created.is_some()) {
+            for watch in history.open_watches.values().filter(|watch| watch.created.is_some()) {
                 watches[watch.member] += 1;
             }
-            let pinned = most(&pinned_calls(&record, self.stage.now()));
+            let pinned = most(&pinned_calls(&history, self.stage.now()));
             let of_leader =
-                targets::member_of_leader(&record, self.stage.now()).filter(|at| *at < size);
-            (most(&record.requests), most(&watches), of_leader.or(pinned))
+                targets::member_of_leader(&history, self.stage.now()).filter(|at| *at < size);
+            (most(&history.requests), most(&watches), of_leader.or(pinned))
         };
         let found = match target {
             "all" => return Ok(None),
@@ -244,8 +244,8 @@ impl Testbed {
             occupies(kind) && occupies(other.kind) && (is_shared || both_lose_disks)
                 || instance.is_some() && other.instance == instance
         };
-        let mut record = self.stage.history();
-        if let Some(other) = record.faults.iter().filter(|other| !other.ended).find(clashes) {
+        let mut history = self.stage.history();
+        if let Some(other) = history.faults.iter().filter(|other| !other.ended).find(clashes) {
             return Err(format!(
                 "the new fault conflicts with an active one: wait for the end of `{}`, or heal it",
                 other.title()
@@ -257,10 +257,10 @@ impl Testbed {
             aim: request.target.clone(),
             delay: Duration::from_millis(delay),
             duration: request.duration_ms,
-            ..Fault::new(record.faults.len(), kind, self.stage.now(), duration)
+            ..Fault::new(history.faults.len(), kind, self.stage.now(), duration)
         };
-        record.faults.push(fault.clone());
-        record.requests.fill(0);
+        history.faults.push(fault.clone());
+        history.requests.fill(0);
         // Do not activate a fault that invalidates auth tokens yet: `begin` does so once the tokens
         // are invalid. Otherwise a client that reconnects and logs in could get a token that is
         // about to be invalidated.
@@ -293,10 +293,10 @@ impl Testbed {
         let mut watcher = outside::Watcher::default();
         loop {
             sleep(outside::INTERVAL).await;
-            let mut record = self.stage.history();
-            if let Some(fault) = watcher.look(&mut record, self.stage.now(), self.limit) {
-                record.faults.push(fault.clone());
-                drop(record);
+            let mut history = self.stage.history();
+            if let Some(fault) = watcher.look(&mut history, self.stage.now(), self.limit) {
+                history.faults.push(fault.clone());
+                drop(history);
                 self.activate(&fault);
                 tokio::spawn(self.clone().play(fault, oneshot::channel().0));
             }
@@ -385,7 +385,7 @@ impl Testbed {
     /// Deletes the keys by which the instance of `fault` holds or awaits a lock, and notes them.
     async fn delete_keys(&self, fault: &Fault) -> Result<(), String> {
         let (instance, limit) = (fault.instance, self.limit);
-        let keys = self.stage.review(move |record| lock_keys(record, limit, instance)).await;
+        let keys = self.stage.review(move |history| lock_keys(history, limit, instance)).await;
         for key in &keys {
             let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
             self.ask(grpc::DELETE_RANGE, &delete).await?;
@@ -425,8 +425,8 @@ impl Testbed {
     /// The clients' leases that would expire during `fault` if they were not renewed.
     fn expiring_leases(&self, fault: &Fault) -> BTreeSet<i64> {
         let duration_s = ((fault.to - fault.from) / 1000).cast_signed();
-        let record = self.stage.history();
-        record.ttls_s.iter().filter(|(_, ttl_s)| **ttl_s < duration_s).map(|(id, _)| *id).collect()
+        let history = self.stage.history();
+        history.ttls_s.iter().filter(|(_, ttl_s)| **ttl_s < duration_s).map(|(id, _)| *id).collect()
     }
 
     /// Waits until `leases` have ended.
@@ -455,13 +455,13 @@ impl Testbed {
                 Ok(format!("replies lost: {}", lost.len()))
             }
             Kind::LoseRequest => {
-                let record = self.stage.history();
-                let lost = record.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
+                let history = self.stage.history();
+                let lost = history.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
                 Ok(format!("requests lost: {lost}"))
             }
             Kind::WithholdKeepAlives => {
-                let record = self.stage.history();
-                let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));
+                let history = self.stage.history();
+                let ended = leases.iter().filter(|id| !history.ttls_s.contains_key(id));
                 Ok(format!("leases starved: {}", ended.count()))
             }
             _ => Ok(String::new()),
@@ -503,12 +503,12 @@ impl Testbed {
 }
 
 /// Counts, per member, the recent calls from clients that have only ever used that member.
-fn pinned_calls(record: &History, now: Ms) -> Vec<u64> {
+fn pinned_calls(history: &History, now: Ms) -> Vec<u64> {
     let mut clients: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
-    for call in record.calls.iter().filter(|call| call.is_unary()) {
+    for call in history.calls.iter().filter(|call| call.is_unary()) {
         clients.entry(&call.client).or_default().push(call);
     }
-    let mut counts = vec![0; record.requests.len()];
+    let mut counts = vec![0; history.requests.len()];
     // Ignore clients with few calls, which may have all gone to one member by chance.
     for calls in clients.values().filter(|calls| calls.len() >= 10) {
         if calls.iter().all(|call| call.member == calls[0].member) {
@@ -538,7 +538,7 @@ mod tests {
             [2, 2],
             RECENT,
         ));
-        let record = History { calls: all.collect(), requests: vec![0; 3], ..History::default() };
-        assert_eq!(pinned_calls(&record, RECENT), [0, 0, 10]);
+        let history = History { calls: all.collect(), requests: vec![0; 3], ..History::default() };
+        assert_eq!(pinned_calls(&history, RECENT), [0, 0, 10]);
     }
 }

@@ -1,4 +1,4 @@
-//! The record of a run: the cluster's state from the monitor, and the clients' traffic from the
+//! The history of a run: the cluster's state from the monitor, and the clients' traffic from the
 //! proxy.
 
 pub mod instance;
@@ -95,7 +95,7 @@ pub struct History {
     /// For each fault id, the digests of the writes that the fault dropped before they reached a
     /// member.
     pub lost_requests: BTreeMap<usize, BTreeSet<u64>>,
-    /// Why the record is incomplete, if it is. The run is then inconclusive.
+    /// Why the history is incomplete, if it is. The run is then inconclusive.
     pub blind_spot: Option<&'static str>,
     pub bytes: usize,
     /// When the faults were over or the run was cut short, before any `--verify`. 0 until then.
@@ -167,7 +167,7 @@ pub struct Process {
 }
 
 impl History {
-    /// Adds `bytes` to the record's size, and returns whether the item still fits under the limit.
+    /// Adds `bytes` to the history's size, and returns whether the item still fits under the limit.
     pub fn admits(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
         if self.bytes > BYTES_MAX {
@@ -364,7 +364,7 @@ impl History {
         }
     }
 
-    /// Marks the record as incomplete. Does nothing after the end of the run, since later traffic
+    /// Marks the history as incomplete. Does nothing after the end of the run, since later traffic
     /// is not judged.
     pub fn go_blind(&mut self, why: &'static str) {
         if self.end == 0 {
@@ -436,14 +436,14 @@ mod tests {
     fn lab_assigns_a_free_instance_number_to_a_client_that_declares_none() {
         let numbers = |roster, declared: usize| {
             let instances = vec![Instance::default(); declared];
-            let mut record = History { roster, instances, ..History::default() };
+            let mut history = History { roster, instances, ..History::default() };
             let clients =
                 [(Some(7), Some("2")), (Some(8), None), (None, None), (Some(9), Some("5"))];
             clients.map(|(pid, named)| {
                 let instance = named.and_then(InstanceId::parse);
-                record.processes.push(Process { pid, instance, ..Process::default() });
-                record.enrol(record.processes.len() - 1, 0);
-                record.processes.last().unwrap().instance.map_or("-".into(), InstanceId::number)
+                history.processes.push(Process { pid, instance, ..Process::default() });
+                history.enrol(history.processes.len() - 1, 0);
+                history.processes.last().unwrap().instance.map_or("-".into(), InstanceId::number)
             })
         };
         assert_eq!(numbers(Roster::Discovered, 0), ["2", "1", "3", "5"]);
@@ -464,9 +464,9 @@ mod tests {
             let fault = Fault { instance: Some(id), ..Fault::sample(kind, None, 10_000, 20_000) };
             let lives = vec![Life { began, served, ended: Some(exited) }];
             let instances = vec![Instance { lives, ..Instance::default() }];
-            let record = History { faults: vec![fault], instances, ..History::default() };
+            let history = History { faults: vec![fault], instances, ..History::default() };
             assert_eq!(
-                record.is_exit_caused_by_lab(id, began, exited, 11_000),
+                history.is_exit_caused_by_lab(id, began, exited, 11_000),
                 is_excused,
                 "{name}"
             );
@@ -476,15 +476,16 @@ mod tests {
     #[test]
     fn successful_readiness_probe_counts_as_downtime_when_it_is_unusually_slow() {
         let downtime = |usual: Ms, question| {
-            let mut record = History { instances: vec![Instance::default()], ..History::default() };
-            let ask = |record: &mut History, time| {
-                record.add_answer(InstanceId::FIRST, question, time, Answer::Yes, String::new());
+            let mut history =
+                History { instances: vec![Instance::default()], ..History::default() };
+            let ask = |history: &mut History, time| {
+                history.add_answer(InstanceId::FIRST, question, time, Answer::Yes, String::new());
             };
-            ask(&mut record, 0..20_000);
-            (0..20).for_each(|_| ask(&mut record, 20_000..20_000 + usual));
-            record.faults.push(Fault::sample(Kind::Reset, None, 30_000, 30_001));
-            ask(&mut record, 30_000..34_000);
-            let times = record.instances[0].answers(question).times(Answer::No, 60_000);
+            ask(&mut history, 0..20_000);
+            (0..20).for_each(|_| ask(&mut history, 20_000..20_000 + usual));
+            history.faults.push(Fault::sample(Kind::Reset, None, 30_000, 30_001));
+            ask(&mut history, 30_000..34_000);
+            let times = history.instances[0].answers(question).times(Answer::No, 60_000);
             times.map(|time| time.end - time.start).sum::<Ms>()
         };
         assert_eq!(downtime(100, Question::Ready), 3900);
@@ -493,19 +494,19 @@ mod tests {
 
     #[test]
     fn cluster_counts_as_unavailable_while_the_proxy_holds_a_connection_for_long() {
-        let mut record = History { serving: vec![0..4000, 5000..9000], ..History::default() };
-        record.add_hold(1000..1500);
-        record.add_hold(6000..8800);
-        record.close(9000);
-        assert_eq!(record.serving, [0..4000, 5000..6000, 8800..9000]);
+        let mut history = History { serving: vec![0..4000, 5000..9000], ..History::default() };
+        history.add_hold(1000..1500);
+        history.add_hold(6000..8800);
+        history.close(9000);
+        assert_eq!(history.serving, [0..4000, 5000..6000, 8800..9000]);
     }
 
     #[test]
     fn lab_stops_recording_calls_when_its_recording_reaches_the_memory_limit() {
-        let mut record = History { bytes: BYTES_MAX - 1000, ..History::default() };
-        record.add_call(Call::default());
-        assert_eq!((record.calls.len(), record.blind_spot), (1, None));
-        record.add_call(Call { key: vec![0; 1000], ..Call::default() });
-        assert_eq!((record.calls.len(), record.blind_spot), (1, Some(TOO_MUCH)));
+        let mut history = History { bytes: BYTES_MAX - 1000, ..History::default() };
+        history.add_call(Call::default());
+        assert_eq!((history.calls.len(), history.blind_spot), (1, None));
+        history.add_call(Call { key: vec![0; 1000], ..Call::default() });
+        assert_eq!((history.calls.len(), history.blind_spot), (1, Some(TOO_MUCH)));
     }
 }

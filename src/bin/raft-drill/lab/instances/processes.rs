@@ -84,22 +84,22 @@ impl Supervisor<'_> {
 
     /// Records an exit that the lab did not cause. Returns `Some` if the exit ends the run.
     fn account(&self, name: &str, exited: Ms, failure: Option<&str>) -> Option<Ending> {
-        let mut record = self.launcher.stage.history();
-        record.course.crashes.extend(failure.map(|_| exited));
-        let has_worked = record.has_traffic() || record.stands_alone();
+        let mut history = self.launcher.stage.history();
+        history.course.crashes.extend(failure.map(|_| exited));
+        let has_worked = history.has_traffic() || history.stands_alone();
         match failure {
             Some(_) if self.restarts_failures && has_worked => {}
             Some(how) => {
                 let hint = "; if this exit is intended, give --restart";
-                let hint = if record.faults.is_empty() || !self.has_schedule { "" } else { hint };
+                let hint = if history.faults.is_empty() || !self.has_schedule { "" } else { hint };
                 return Some(Ending::Failure(format!("{name} {how}{hint}")));
             }
             None if !self.has_schedule => return Some(Ending::Played),
             None if has_worked => {}
             None => return Some(Ending::CutShort),
         }
-        record.course.restarts.push(exited);
-        record.course.restarts.sort_unstable();
+        history.course.restarts.push(exited);
+        history.course.restarts.sort_unstable();
         None
     }
 }

@@ -80,15 +80,15 @@ fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
 }
 
 /// The moments near `at` at which an instance began or ceased to acknowledge writes.
-fn of_writes(record: &History, at: Ms) -> Vec<Line> {
+fn of_writes(history: &History, at: Ms) -> Vec<Line> {
     let mut latest = BTreeMap::new();
-    let entries = record.ledger.sent_since(at.saturating_sub(BEFORE.time)).iter();
+    let entries = history.ledger.sent_since(at.saturating_sub(BEFORE.time)).iter();
     let turns = entries.take_while(|entry| entry.sent < at + AFTER.time).filter_map(|entry| {
         let is_acknowledged = entry.acknowledged().is_some();
         latest.insert(entry.instance, is_acknowledged).filter(|was| *was != is_acknowledged)?;
         let how = if is_acknowledged { "succeeds" } else { "fails" };
         let text =
-            format!("{}: --write {how}, from {} on", record.name_of(entry.instance), entry.number);
+            format!("{}: --write {how}, from {} on", history.name_of(entry.instance), entry.number);
         Some((entry.acknowledged().unwrap_or(entry.sent), text))
     });
     turns.collect()
@@ -96,9 +96,9 @@ fn of_writes(record: &History, at: Ms) -> Vec<Line> {
 
 /// The excerpt for a finding from a probe: changed answers, changes of leased keys, and failed
 /// calls.
-fn of_instances(record: &History, at: Ms) -> Vec<Line> {
+fn of_instances(history: &History, at: Ms) -> Vec<Line> {
     let mut answers = Vec::new();
-    for (id, instance) in record.numbered() {
+    for (id, instance) in history.numbered() {
         for (option, periods) in
             [("--ready", &instance.ready.periods), ("--leads", &instance.leads.periods)]
         {
@@ -115,19 +115,19 @@ fn of_instances(record: &History, at: Ms) -> Vec<Line> {
                 } else {
                     period.first.end
                 };
-                (at, format!("{}: {option} {answer}", record.name_of(id)))
+                (at, format!("{}: {option} {answer}", history.name_of(id)))
             }));
         }
     }
-    answers.extend(of_writes(record, at));
-    let leased: BTreeSet<_> = record
+    answers.extend(of_writes(history, at));
+    let leased: BTreeSet<_> = history
         .changes
         .iter()
         .filter(|change| change.lease != 0)
         .map(|change| &change.key)
         .collect();
     let changes =
-        record.changes.iter().filter(|change| leased.contains(&change.key)).map(|change| {
+        history.changes.iter().filter(|change| leased.contains(&change.key)).map(|change| {
             let how = if change.is_delete {
                 "is gone".into()
             } else {
@@ -138,17 +138,17 @@ fn of_instances(record: &History, at: Ms) -> Vec<Line> {
     let is_failure = |call: &&Call| {
         call.ending != Ending::Answered || call.method == Method::KeepAlive && call.ttl_s <= 0
     };
-    let failures = record.calls.iter().filter(is_failure).map(|call| {
-        let (sent, text) = of_call(call, record.end);
-        let id = record.instance_of(&call.client);
+    let failures = history.calls.iter().filter(is_failure).map(|call| {
+        let (sent, text) = of_call(call, history.end);
+        let id = history.instance_of(&call.client);
         (sent, format!("{}: {text}", id.map_or(call.client.to_string(), |id| id.to_string())))
     });
     [around(at, answers.into_iter()), around(at, changes), around(at, failures)].concat()
 }
 
 /// The calls and watches of the finding's client.
-fn of_client(record: &History, finding: &Finding) -> Vec<Line> {
-    let is_anyone = record.process_of(&finding.client).is_none();
+fn of_client(history: &History, finding: &Finding) -> Vec<Line> {
+    let is_anyone = history.process_of(&finding.client).is_none();
     let is_own = |client: &str| is_anyone || *client == *finding.client;
     let is_near = |at: Ms| at + BEFORE.time >= finding.at && at < finding.at + AFTER.time;
     let concerns = |call: &Call| match (finding.method, call.method) {
@@ -158,38 +158,38 @@ fn of_client(record: &History, finding: &Finding) -> Vec<Line> {
         (Some(Method::KeepAlive), _) => call.lease != 0 || call.key == finding.key,
         _ => true,
     };
-    let calls = record.calls.iter().filter(|call| is_near(call.sent) && is_own(&call.client));
-    let calls = calls.filter(|call| concerns(call)).map(|call| of_call(call, record.end));
-    let watches = record.watches.iter().filter(|watch| match finding.method {
+    let calls = history.calls.iter().filter(|call| is_near(call.sent) && is_own(&call.client));
+    let calls = calls.filter(|call| concerns(call)).map(|call| of_call(call, history.end));
+    let watches = history.watches.iter().filter(|watch| match finding.method {
         _ if !is_own(&watch.client) || !is_near(watch.requested) && !is_near(watch.ended) => false,
         Some(Method::Watch) => watch.keys.key == finding.key,
         method => method != Some(Method::KeepAlive),
     });
-    around(finding.at, calls.chain(watches.flat_map(|watch| of_watch(watch, record.end))))
+    around(finding.at, calls.chain(watches.flat_map(|watch| of_watch(watch, history.end))))
 }
 
 /// The lines of the excerpt for `finding`, ordered by time.
-pub fn lines(record: &History, finding: &Finding) -> Vec<Line> {
+pub fn lines(history: &History, finding: &Finding) -> Vec<Line> {
     let mut all = if finding.is_from_probe() {
-        of_instances(record, finding.at)
+        of_instances(history, finding.at)
     } else {
-        of_client(record, finding)
+        of_client(history, finding)
     };
-    let output = record.output.iter().filter(|(at, line)| {
-        (finding.at.saturating_sub(BEFORE.time)..record.end.min(finding.at + AFTER.time))
+    let output = history.output.iter().filter(|(at, line)| {
+        (finding.at.saturating_sub(BEFORE.time)..history.end.min(finding.at + AFTER.time))
             .contains(at)
             && !line.is_empty()
     });
     all.extend(around(finding.at, output.map(|(at, line)| (*at, format!("| {line}")))));
-    let began = fault_at(record, finding.at).map_or(finding.at, |fault| fault.from);
+    let began = fault_at(history, finding.at).map_or(finding.at, |fault| fault.from);
     let times = || all.iter().map(|(at, _)| *at).chain([began]);
     let shown = times().min().unwrap_or_default()..=times().max().unwrap_or_default();
-    let faults = record.faults.iter().filter(|fault| shown.contains(&fault.from));
+    let faults = history.faults.iter().filter(|fault| shown.contains(&fault.from));
     all.splice(
         ..0,
         faults.map(|fault| (fault.from, format!("-- fault {}: {}", fault.id + 1, fault.title()))),
     );
-    let returns = record
+    let returns = history
         .faults
         .iter()
         .filter(|fault| fault.instance.is_some() && fault.ended && shown.contains(&fault.to));

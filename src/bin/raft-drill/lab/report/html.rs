@@ -118,7 +118,7 @@ impl Report<'_> {
         let mut order: Vec<usize> = (0..head.len()).collect();
         order.sort_by_key(|at| FIRST_COLUMNS.iter().take_while(|name| **name != head[*at]).count());
         order.iter().try_for_each(|at| write!(out, "<th>{}</th>", head[*at]))?;
-        for fault in &self.record.faults {
+        for fault in &self.history.faults {
             write!(out, "</tr>\n<tr title=\"{}\">", escaped(&fault.kind.help()))?;
             let row = self.row(fault);
             order.iter().try_for_each(|at| write!(out, "<td>{}</td>", escaped(&row[*at])))?;
@@ -133,23 +133,23 @@ impl Report<'_> {
     /// Writes the timeline. Positions are percentages, so that it stretches while its text keeps
     /// its size.
     fn write_timeline(&self, out: &mut String) -> fmt::Result {
-        let (record, end) = (self.record, self.record.end.max(1));
+        let (history, end) = (self.history, self.history.end.max(1));
         let member = |at: usize| {
             (
                 member_name(at),
-                record.periods(at, end).map(|(role, time)| (role.into(), time)).collect(),
+                history.periods(at, end).map(|(role, time)| (role.into(), time)).collect(),
             )
         };
         let instance = |lane: probes::Lane| {
             let periods = lane.periods.into_iter().map(|(state, time)| (state.into(), time));
-            let marks = probes::marks(record, lane.id, 0).into_iter();
+            let marks = probes::marks(history, lane.id, 0).into_iter();
             (lane.name, periods.chain(marks.map(|(mark, time)| (mark.into(), time))).collect())
         };
-        let members: Vec<Lane> = (0..record.lanes.len()).map(member).collect();
-        let instances: Vec<Lane> = probes::lanes(record, end).into_iter().map(instance).collect();
+        let members: Vec<Lane> = (0..history.lanes.len()).map(member).collect();
+        let instances: Vec<Lane> = probes::lanes(history, end).into_iter().map(instance).collect();
 
         write!(out, "<h2>Timeline</h2>\n<figure class=\"timeline\"><div class=\"faults\">")?;
-        for fault in &record.faults {
+        for fault in &history.faults {
             let (place, number) = (place(&(fault.from..fault.to), end), fault.id + 1);
             write!(
                 out,

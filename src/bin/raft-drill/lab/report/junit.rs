@@ -42,7 +42,7 @@ impl Report<'_> {
              failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.1}\">",
             escaped(&self.title),
             cases.len(),
-            self.record.end as f64 / 1000.0
+            self.history.end as f64 / 1000.0
         )?;
         for (name, result, remarks) in &cases {
             write!(out, "<testcase classname=\"lab\" name=\"{name}\">")?;

@@ -38,7 +38,7 @@ const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until a
 type Figures = (Option<(Recovery, Arc<str>)>, Option<Downtime>, Option<Takeover>);
 
 pub struct Report<'r> {
-    pub record: &'r History,
+    pub history: &'r History,
     pub verdict: &'r Verdict,
     /// The command, the scenario and the seed.
     pub title: String,
@@ -57,20 +57,20 @@ fn escaped(text: &str) -> String {
 
 impl<'r> Report<'r> {
     /// Builds the report for an interactive lab, in which the user injects the faults.
-    pub fn of_open_lab(record: &'r History, verdict: &'r Verdict) -> Self {
+    pub fn of_open_lab(history: &'r History, verdict: &'r Verdict) -> Self {
         let mut words = shell::own_words();
         words.retain(|word| word != "--load");
         if words.get(2).is_none_or(|word| word != "run") {
             words.insert(words.len().min(2), "run".to_owned());
             words.extend(["--", "YOUR-COMMAND"].map(str::to_owned));
         }
-        let repeats = reduce::suggestions(record, verdict, &words);
+        let repeats = reduce::suggestions(history, verdict, &words);
         let title = "The verdict on your application".to_owned();
-        Self { record, verdict, title, manual: None, repeats }
+        Self { history, verdict, title, manual: None, repeats }
     }
 
     fn wall_clock(&self, at: Ms) -> DateTime<Local> {
-        (self.record.began.unwrap_or(UNIX_EPOCH) + Duration::from_millis(at)).into()
+        (self.history.began.unwrap_or(UNIX_EPOCH) + Duration::from_millis(at)).into()
     }
 
     fn time_of_day(&self, at: Ms) -> String {
@@ -115,7 +115,7 @@ impl<'r> Report<'r> {
             all["is_tested_failover"] = json!(tested.any(|failover| failover.fault == fault.id));
             all
         };
-        self.record.faults.iter().map(fault).collect()
+        self.history.faults.iter().map(fault).collect()
     }
 
     /// The verdict as JSON, for the API and for `verdict.json`.
@@ -127,7 +127,7 @@ impl<'r> Report<'r> {
         };
         let Verdict { reason, summary, failovers, writes, .. } = self.verdict;
         let checked = |count: usize| (writes.is_checked || count > 0).then_some(count);
-        let writes = self.record.course.asks_write.then(|| {
+        let writes = self.history.course.asks_write.then(|| {
             json!({
                 "acknowledged": writes.acknowledged, "lost": checked(writes.lost),
                 "doubled": checked(writes.doubled),
@@ -167,7 +167,7 @@ impl<'r> Report<'r> {
 
     /// The fault at which the findings of `charge` began, and their number.
     fn occasion(&self, Charge { finding, count, .. }: &Charge) -> String {
-        let fault = fault_at(self.record, finding.at).map_or_else(
+        let fault = fault_at(self.history, finding.at).map_or_else(
             || "before the first fault".to_owned(),
             |fault| format!("at fault {}, {}", fault.id + 1, fault.title()),
         );
@@ -175,14 +175,14 @@ impl<'r> Report<'r> {
     }
 
     fn excerpt(&self, charge: &Charge) -> Vec<String> {
-        let lines = excerpt::lines(self.record, &charge.finding).into_iter();
+        let lines = excerpt::lines(self.history, &charge.finding).into_iter();
         lines.map(|(at, text)| format!("{} {text}", self.time_of_day(at))).collect()
     }
 
     fn conclusion(&self) -> String {
         let Verdict { outcome, reason, summary, charges, .. } = self.verdict;
         let failures = charges.iter().filter(|charge| charge.fails).count();
-        let (faults, warnings) = (self.record.faults.len(), charges.len() - failures);
+        let (faults, warnings) = (self.history.faults.len(), charges.len() - failures);
         let counts = format!("faults: {faults}, findings: {failures}, warnings: {warnings}");
         match (outcome, reason.as_ref().or(summary.as_ref())) {
             // Keep the prefix "Void:", by which scripts find this line.
@@ -198,8 +198,8 @@ impl<'r> Report<'r> {
 
     /// The report's "Tested" and "Not tested" lines, and the run's notes.
     fn coverage(&self) -> Vec<String> {
-        let (tally, course) = (&self.verdict.tally, &self.record.course);
-        if self.record.blind_spot.is_some() || self.record.faults.is_empty() {
+        let (tally, course) = (&self.verdict.tally, &self.history.course);
+        if self.history.blind_spot.is_some() || self.history.faults.is_empty() {
             return course.notes.clone();
         }
         let takeovers = self.shows_takeovers().then(|| format!("; takeovers: {}", tally.takeovers));
@@ -217,8 +217,8 @@ impl<'r> Report<'r> {
             tally.holders_deposed,
             tally.replies_lost,
         );
-        let traffic = if self.record.stands_alone() { "" } else { &traffic };
-        let played = self.record.faults.len();
+        let traffic = if self.history.stands_alone() { "" } else { &traffic };
+        let played = self.history.faults.len();
         let planned = course.planned.max(played);
         let mut lines = vec![format!("Tested: faults: {played} of {planned}{traffic}{takeovers}.")];
         let mut lacks: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -244,7 +244,7 @@ impl<'r> Report<'r> {
         }
         let is_unnamed =
             |process: &Process| process.pid.is_none() && process.name.starts_with("127.");
-        if !self.record.processes.is_empty() && self.record.processes.iter().all(is_unnamed) {
+        if !self.history.processes.is_empty() && self.history.processes.iter().all(is_unnamed) {
             lines.push("The lab could not tell the processes of this host apart.".to_owned());
         }
         lines.extend(course.notes.iter().cloned());
@@ -304,11 +304,11 @@ impl<'r> Report<'r> {
     }
 
     fn shows_downtime(&self) -> bool {
-        self.record.course.asks_ready || self.record.course.asks_write
+        self.history.course.asks_ready || self.history.course.asks_write
     }
 
     fn shows_takeovers(&self) -> bool {
-        self.record.course.asks_leads || self.record.needs_failover()
+        self.history.course.asks_leads || self.history.needs_failover()
     }
 
     fn head(&self) -> Vec<&'static str> {
@@ -319,7 +319,7 @@ impl<'r> Report<'r> {
     }
 
     fn captions(&self) -> Vec<&'static str> {
-        let down = if self.record.course.asks_write { PAUSE } else { DOWN };
+        let down = if self.history.course.asks_write { PAUSE } else { DOWN };
         let all = [
             self.shows_downtime().then_some(down),
             self.shows_takeovers().then_some(TAKEOVER),
@@ -336,7 +336,7 @@ impl<'r> Report<'r> {
             Some((Recovery::Never, client)) => ("never".to_owned(), &**client),
         };
         // Show the instance instead of the client's full name, to keep the table narrow.
-        let instance = self.record.instance_of(client).map(|id| id.to_string());
+        let instance = self.history.instance_of(client).map(|id| id.to_string());
         let down = match downtime {
             Some(Downtime { own, with_cluster: ..250 }) => seconds(own),
             Some(Downtime { own, with_cluster }) => {
@@ -352,7 +352,7 @@ impl<'r> Report<'r> {
         let cells = [
             Some(format!("{:>2} {}", fault.id + 1, fault.title())),
             Some(self.time_of_day(fault.from)),
-            Some(seconds(fault.to.min(self.record.end).saturating_sub(fault.from))),
+            Some(seconds(fault.to.min(self.history.end).saturating_sub(fault.from))),
             Some(wait),
             instance.or_else(|| Some(secrets::redact(client))),
             self.shows_downtime().then_some(down),
@@ -366,8 +366,8 @@ impl<'r> Report<'r> {
     fn lines(&self) -> Vec<String> {
         let summary = self.verdict.summary.as_ref().map(|summary| format!("{summary}\n"));
         let mut lines = vec![format!("\n{}{}\n", summary.unwrap_or_default(), self.title)];
-        if !self.record.faults.is_empty() {
-            let rows: Vec<_> = self.record.faults.iter().map(|fault| self.row(fault)).collect();
+        if !self.history.faults.is_empty() {
+            let rows: Vec<_> = self.history.faults.iter().map(|fault| self.row(fault)).collect();
             lines.extend(output::table_lines(&self.head(), &rows));
             lines.push(format!("\n{}\n", self.captions().join("\n")));
         }
@@ -394,11 +394,11 @@ mod tests {
 
     #[test]
     fn lab_report_labels_an_inconclusive_run_with_the_word_void() {
-        let mut record = record(Kind::Reset);
-        record.course.obstacle = Some("interrupted".into());
-        let (record, verdict) = (&record, &decide(&record, &Standard::default()));
+        let mut history = record(Kind::Reset);
+        history.course.obstacle = Some("interrupted".into());
+        let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         let report =
-            Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
+            Report { history, verdict, title: String::new(), manual: None, repeats: Vec::new() };
         assert_eq!(report.conclusion(), "Void: interrupted (inconclusive)");
         let json: Value = serde_json::from_str(&report.json()).unwrap();
         assert_eq!(json["outcome"], "void");
@@ -409,14 +409,14 @@ mod tests {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
-        let mut record = History { calls, ..history(Kind::Reset) };
-        record.output = [(10_260, "<b> pass<&>word".into()), (50_000, "later".into())].into();
+        let mut history = History { calls, ..history(Kind::Reset) };
+        history.output = [(10_260, "<b> pass<&>word".into()), (50_000, "later".into())].into();
         secrets::add("pass<&>word");
-        let (record, verdict) = (&record, &decide(&record, &Standard::default()));
+        let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {
             let (title, repeats) = ("\u{fffe}\u{1b}".into(), vec![("Try:".into(), "a < b".into())]);
             let [(_, html), (_, junit), (_, json)] =
-                Report { record, verdict, title, manual, repeats }.files();
+                Report { history, verdict, title, manual, repeats }.files();
             assert!(json.contains("| <b> [redacted]"), "{json}");
             for text in [&html, &junit] {
                 assert!(text.contains(":10.250") && text.contains(" Put &quot;&lt;a&gt;&quot;"));

@@ -55,13 +55,13 @@ fn aimed(fault: &Fault, finding: &Finding) -> String {
 
 /// The scenarios that may reproduce `finding`, in the order to try them: shortest and likeliest
 /// first.
-fn candidates(record: &History, finding: &Finding) -> Vec<String> {
-    let Some(fault) = fault_at(record, finding.at).or(record.faults.first()) else {
+fn candidates(history: &History, finding: &Finding) -> Vec<String> {
+    let Some(fault) = fault_at(history, finding.at).or(history.faults.first()) else {
         return Vec::new();
     };
     let repeated = |step: String| vec![step; finding.rule.faults_needed()].join(",");
     let targeted = aimed(fault, finding);
-    let earlier: Vec<String> = record.faults[..fault.id].iter().map(unaimed).collect();
+    let earlier: Vec<String> = history.faults[..fault.id].iter().map(unaimed).collect();
     let mut all = vec![repeated(targeted.clone()), repeated(unaimed(fault))];
     // Also try the previous fault, whose effect may have shown only during this fault.
     all.extend(earlier.last().cloned().map(repeated));
@@ -86,22 +86,26 @@ fn command(words: &[String], scenario: &str) -> String {
 /// For a finding about the application's failover, returns a scenario with all faults since the
 /// previous failover. Any of those faults may have broken the standby instance, which goes
 /// unnoticed until the standby must take over.
-fn since_takeover(record: &History, finding: &Finding) -> Option<String> {
+fn since_takeover(history: &History, finding: &Finding) -> Option<String> {
     let is_takeover =
         |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
     let is_about_leaders = matches!(finding.rule, Rule::TwoLeaders | Rule::NoLeader);
     let fault =
-        fault_at(record, finding.at).filter(|fault| is_about_leaders && is_takeover(fault))?;
-    let first = record.faults[..fault.id].iter().rposition(is_takeover).map_or(0, |at| at + 1);
-    Some(record.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
+        fault_at(history, finding.at).filter(|fault| is_about_leaders && is_takeover(fault))?;
+    let first = history.faults[..fault.id].iter().rposition(is_takeover).map_or(0, |at| at + 1);
+    Some(history.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
 }
 
 /// For each group of findings: an introductory sentence, and a command that probably reproduces the
 /// findings.
-pub fn suggestions(record: &History, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
+pub fn suggestions(
+    history: &History,
+    verdict: &Verdict,
+    words: &[String],
+) -> Vec<(String, String)> {
     let suggestion = |charge: &Charge| {
-        let likeliest = || candidates(record, &charge.finding).into_iter().next();
-        let Some(guess) = since_takeover(record, &charge.finding).or_else(likeliest) else {
+        let likeliest = || candidates(history, &charge.finding).into_iter().next();
+        let Some(guess) = since_takeover(history, &charge.finding).or_else(likeliest) else {
             return Default::default();
         };
         let hint = if charge.fails { " (check with --reduce)" } else { "" };
@@ -113,15 +117,15 @@ pub fn suggestions(record: &History, verdict: &Verdict, words: &[String]) -> Vec
 /// Like [`suggestions`], but runs candidate scenarios until one reproduces each failure. `try_run`
 /// returns `None` to abort the search.
 pub fn search(
-    record: &History,
+    history: &History,
     verdict: &Verdict,
     words: &[String],
     mut try_run: impl FnMut(&Scenario) -> Option<Failures>,
 ) -> Vec<(String, String)> {
-    let (mut repeats, mut runs) = (suggestions(record, verdict, words), BTreeMap::new());
+    let (mut repeats, mut runs) = (suggestions(history, verdict, words), BTreeMap::new());
     'charges: for (charge, repeat) in verdict.charges.iter().zip(&mut repeats) {
         let Some(wanted) = failure(charge) else { continue };
-        let all = candidates(record, &charge.finding);
+        let all = candidates(history, &charge.finding);
         for (index, name) in all.iter().enumerate() {
             // Cache each scenario's result, so that other findings can reuse it. A scenario that is
             // listed twice for one finding is meant to run twice, so the cache key distinguishes
@@ -173,12 +177,12 @@ mod tests {
             duration,
             ..Fault::sample(kind, None, 1000 * id as u64, 1000 * id as u64 + 1)
         };
-        let record = History {
+        let history = History {
             faults: faults.into_iter().enumerate().map(fault).collect(),
             ..History::default()
         };
         let guess =
-            |rule| since_takeover(&record, &Finding::without_call(rule, "", 3500, String::new()));
+            |rule| since_takeover(&history, &Finding::without_call(rule, "", 3500, String::new()));
         assert_eq!(
             guess(Rule::NoLeader).as_deref(),
             Some("reset,cut-off:standby:9s,kill-instance")
@@ -188,13 +192,13 @@ mod tests {
 
     #[test]
     fn scenario_reduction_finds_the_fewest_faults_that_reproduce_a_failure() {
-        let mut record = record(Kind::Kill);
+        let mut history = record(Kind::Kill);
         let early = |id: usize, kind| Fault { id, ..Fault::sample(kind, None, 1000, 1001) };
-        record.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);
-        record.faults[2].id = 2;
+        history.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);
+        history.faults[2].id = 2;
         let failed = call(Method::Put, 10_250, 10_251, Ending::Failed);
-        record.calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
-        let verdict = decide(&record, &Standard::default());
+        history.calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
+        let verdict = decide(&history, &Standard::default());
         let words = "drill run --scenario all --reduce --seed=2 -- sh --scenario a;b".split(' ');
         let words: Vec<String> = words.map(str::to_owned).collect();
         for (needed, sentence, scenario, runs) in [
@@ -205,7 +209,7 @@ mod tests {
             (&[Kind::Outage], "None of 6", "kill:node1", 6),
         ] {
             let mut count = 0;
-            let repeats = search(&record, &verdict, &words, |tried| {
+            let repeats = search(&history, &verdict, &words, |tried| {
                 count += 1;
                 let has = |kind: &Kind| tried.steps.iter().any(|step| step.kind == *kind);
                 let rule =
@@ -217,6 +221,6 @@ mod tests {
             assert!(repeats[0].0.contains(sentence), "{repeats:?}");
             assert_eq!((&repeats[0].1, count), (&command, runs));
         }
-        assert!(search(&record, &verdict, &words, |_| None)[0].0.contains("probably"));
+        assert!(search(&history, &verdict, &words, |_| None)[0].0.contains("probably"));
     }
 }

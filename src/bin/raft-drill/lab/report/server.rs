@@ -163,8 +163,8 @@ fn latest<T>(all: &[T]) -> &[T] {
     &all[all.len().saturating_sub(SHOWN_MAX)..]
 }
 
-fn lane_json(record: &History, lane: &probes::Lane, now: Ms) -> Value {
-    let marks = probes::marks(record, lane.id, now.saturating_sub(MARKED_FOR)).into_iter();
+fn lane_json(history: &History, lane: &probes::Lane, now: Ms) -> Value {
+    let marks = probes::marks(history, lane.id, now.saturating_sub(MARKED_FOR)).into_iter();
     let writes = marks.map(
         |(mark, time)| json!({"state": mark.name(), "from_ms": time.start, "to_ms": time.end}),
     );
@@ -182,9 +182,9 @@ async fn state(State(site): State<Site>) -> Json<Value> {
     let stage = &site.testbed.stage;
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| site.testbed.obstacle(*kind).is_none());
-    let (now, record) = (stage.now(), stage.history());
+    let (now, history) = (stage.now(), stage.history());
     let member = |(at, endpoint): (usize, &String)| {
-        let periods: Vec<Value> = record
+        let periods: Vec<Value> = history
             .periods(at, now)
             .map(|(role, time)| json!({"role": role, "from_ms": time.start, "to_ms": time.end}))
             .collect();
@@ -196,17 +196,17 @@ async fn state(State(site): State<Site>) -> Json<Value> {
             "duration_ms": kind.default_duration(),
         })
     };
-    let lanes = probes::lanes(&record, now);
+    let lanes = probes::lanes(&history, now);
     redacted(json!({
         "now_ms": now,
         "is_scheduled": site.has_schedule,
-        "awaited": warm_up::awaited(&record, now).map(|awaited| awaited.describe(&record)),
-        "instances": lanes.iter().map(|lane| lane_json(&record, lane, now)).collect::<Vec<_>>(),
+        "awaited": warm_up::awaited(&history, now).map(|awaited| awaited.describe(&history)),
+        "instances": lanes.iter().map(|lane| lane_json(&history, lane, now)).collect::<Vec<_>>(),
         "system": site.testbed.system(),
-        "leader": record.leader.map(member_name),
+        "leader": history.leader.map(member_name),
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
-        "elections": latest(&record.elections),
-        "faults": latest(&record.faults).iter().map(Fault::json).collect::<Vec<_>>(),
+        "elections": latest(&history.elections),
+        "faults": latest(&history.faults).iter().map(Fault::json).collect::<Vec<_>>(),
         "kinds": kinds.iter().map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),
     }))
@@ -223,18 +223,18 @@ async fn application(State(site): State<Site>) -> Response {
         (None, Some((view, until))) if began < *until => view.clone(),
         (None, _) => {
             let standard = site.standard.clone();
-            let view = stage.review(move |record| view(record, &standard)).await;
+            let view = stage.review(move |history| view(history, &standard)).await;
             latest.insert((view, began + VIEW_LIFETIME * began.elapsed())).0.clone()
         }
     };
     ([(header::CONTENT_TYPE, "application/json")], view).into_response()
 }
 
-fn view(record: &History, standard: &Standard) -> String {
-    let verdict = &verdict::decide(record, standard);
+fn view(history: &History, standard: &Standard) -> String {
+    let verdict = &verdict::decide(history, standard);
     let report =
-        Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
-    let instances = processes::views(record, standard.limit, &verdict.culprits());
+        Report { history, verdict, title: String::new(), manual: None, repeats: Vec::new() };
+    let instances = processes::views(history, standard.limit, &verdict.culprits());
     let view = json!({
         "instances": instances, "findings": report.findings(), "faults": latest(&report.faults()),
         "blind_spot": null, "summary": verdict.summary,
@@ -273,9 +273,9 @@ async fn conclude(site: &Site, format: Format) -> Response {
     if let Some(workload) = &site.workload {
         workload.audit().await;
     }
-    let judge = move |record: &History| {
-        let verdict = verdict::decide(record, &standard);
-        let report = Report::of_open_lab(record, &verdict);
+    let judge = move |history: &History| {
+        let verdict = verdict::decide(history, &standard);
+        let report = Report::of_open_lab(history, &verdict);
         match format {
             Format::Json => ([(header::CONTENT_TYPE, "application/json")], report.json()),
             Format::JUnit => ([(header::CONTENT_TYPE, "application/xml")], report.junit()),

@@ -3,7 +3,7 @@
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending {
     Played,
-    /// The run ended early. The verdict derives the reason from the record.
+    /// The run ended early. The verdict derives the reason from the history.
     CutShort,
     /// One of the user's commands failed.
     Failure(String),

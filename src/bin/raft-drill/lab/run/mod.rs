@@ -110,16 +110,16 @@ impl RunArgs {
         } else if is_new {
             give_to_folders_owner(&self.report);
         }
-        let record = &self.history(setup, compose, &self.scenario, false);
-        let verdict = &verdict::decide(record, &setup.application.standard());
+        let history = &self.history(setup, compose, &self.scenario, false);
+        let verdict = &verdict::decide(history, &setup.application.standard());
         let words = self.command.iter().map(|word| word.to_string_lossy().into_owned());
         let words: Vec<_> = words.chain(self.compose.subject()).collect();
         let command = words.join(" ").replace(char::is_control, " ");
         let command = if command.is_empty() { "Your application".to_owned() } else { command };
         let on = if setup.system() == System::Etcd { ", on etcd" } else { "" };
         let title = format!("{command}: scenario {}, seed {}{on}", self.scenario.name, self.seed);
-        let repeats = self.repeats(setup, compose, record, verdict);
-        let report = Report { record, verdict, title, manual: self.manual.as_deref(), repeats };
+        let repeats = self.repeats(setup, compose, history, verdict);
+        let report = Report { history, verdict, title, manual: self.manual.as_deref(), repeats };
         report.print();
         for (name, text) in report.files() {
             if let Err(why) = std::fs::write(self.report.join(name), text) {
@@ -135,18 +135,18 @@ impl RunArgs {
         &self,
         setup: &Setup,
         compose: Option<&Checked>,
-        record: &History,
+        history: &History,
         verdict: &Verdict,
     ) -> Vec<(String, String)> {
         if !self.reduce || verdict.outcome != Outcome::Failed {
-            return reduce::suggestions(record, verdict, &shell::own_words());
+            return reduce::suggestions(history, verdict, &shell::own_words());
         }
-        reduce::search(record, verdict, &shell::own_words(), |scenario| {
+        reduce::search(history, verdict, &shell::own_words(), |scenario| {
             output::progress(&format!("--reduce tries {}", scenario.name));
-            let record = self.history(setup, compose, scenario, true);
-            let charges = verdict::decide(&record, &setup.application.standard()).charges;
+            let history = self.history(setup, compose, scenario, true);
+            let charges = verdict::decide(&history, &setup.application.standard()).charges;
             let failures = charges.iter().filter_map(reduce::failure).collect();
-            (!record.course.is_interrupted).then_some(failures)
+            (!history.course.is_interrupted).then_some(failures)
         })
     }
 
@@ -165,7 +165,7 @@ impl RunArgs {
             output::progress(&format!("The lab builds and starts the project {}", project.name));
         }
         // Dropping the runtime stops the members and closes the connections, which adds their open
-        // calls to the record.
+        // calls to the history.
         let ending = runtime::runtime().block_on(async {
             let mut interrupted = pin!(interruption()?);
             let lab = tokio::select! {
@@ -180,13 +180,13 @@ impl RunArgs {
             }
             Ok(self.supervise(lab, scenario, is_quiet, interrupted).await)
         });
-        let mut record = std::mem::take(&mut *stage.history());
-        record.close(stage.now());
-        if project.is_some() && record.faults.is_empty() && !is_quiet {
-            let last = record.output.iter().skip(record.output.len().saturating_sub(LAST_LINES));
+        let mut history = std::mem::take(&mut *stage.history());
+        history.close(stage.now());
+        if project.is_some() && history.faults.is_empty() && !is_quiet {
+            let last = history.output.iter().skip(history.output.len().saturating_sub(LAST_LINES));
             last.for_each(|(_, line)| output::progress(&format!("| {line}")));
         }
-        let course = &mut record.course;
+        let course = &mut history.course;
         course.notes.extend(compose.iter().flat_map(|checked| checked.plan.notes.clone()));
         match ending.unwrap_or_else(Ending::Obstacle) {
             Ending::Played if self.verify.is_some() => course.notes.push("--verify passed.".into()),
@@ -198,7 +198,7 @@ impl RunArgs {
                 course.obstacle = Some("the run was interrupted".to_owned());
             }
         }
-        record
+        history
     }
 
     /// Runs the command until the schedule ends, it fails, or the lab is `interrupted`.
@@ -332,9 +332,9 @@ async fn verify(script: &str, launcher: &Launcher) -> Ending {
             return launcher.start(&["sh", "-c", script], None)?.outcome().await;
         }
         let id = {
-            let record = launcher.stage.history();
-            let running = record.numbered().find(|(_, instance)| instance.is_running());
-            record.leaders(record.end).first().copied().or(running.map(|(id, _)| id))
+            let history = launcher.stage.history();
+            let running = history.numbered().find(|(_, instance)| instance.is_running());
+            history.leaders(history.end).first().copied().or(running.map(|(id, _)| id))
         };
         launcher.capture(script, id.unwrap_or(InstanceId::FIRST), None).await.map(drop)
     };

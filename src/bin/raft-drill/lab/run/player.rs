@@ -47,7 +47,7 @@ impl Player<'_> {
             self.await_restarts().await?;
             waiting::for_recovery(stage, limit).await.map_err(Ending::Obstacle)?;
             if index + 1 < schedule.len() {
-                let harm = stage.review(move |record| recovery::harm(record, limit)).await;
+                let harm = stage.review(move |history| recovery::harm(history, limit)).await;
                 stage.history().course.findings.extend(harm);
                 // An audit after each fault shows which fault has lost a write.
                 if let Some(workload) = self.workload {
@@ -106,22 +106,22 @@ impl Player<'_> {
 }
 
 /// A container that is not yet back from a crash, with the time of that crash.
-fn restarting(record: &History, now: Ms) -> Option<(InstanceId, Ms)> {
+fn restarting(history: &History, now: Ms) -> Option<(InstanceId, Ms)> {
     let is_stable = |life: &Life| life.ended.is_none() && life.began + STABLE_AFTER <= now;
     let is_away = |instance: &Instance| {
         instance.final_exit.is_none() && !instance.lives.last().is_some_and(is_stable)
     };
-    let mut away = record.numbered().filter(|(_, instance)| is_away(instance));
+    let mut away = history.numbered().filter(|(_, instance)| is_away(instance));
     away.find_map(|(id, instance)| Some((id, instance.crashed?)))
 }
 
 /// Whether `request` can still test something, although containers may have exited for good.
-fn has_target(record: &History, request: &Request) -> bool {
-    let gone = record.numbered().filter(|(_, instance)| instance.final_exit.is_some());
+fn has_target(history: &History, request: &Request) -> bool {
+    let gone = history.numbered().filter(|(_, instance)| instance.final_exit.is_some());
     let gone: Vec<InstanceId> = gone.map(|(id, _)| id).collect();
     let named = request.target.as_deref().and_then(InstanceId::parse);
     let needed = if request.kind.hits_instance() { 2 } else { 1 };
-    let has_enough = record.instances.len() - gone.len() >= needed;
+    let has_enough = history.instances.len() - gone.len() >= needed;
     gone.is_empty() || has_enough && named.is_none_or(|id| !gone.contains(&id))
 }
 
@@ -134,26 +134,26 @@ mod tests {
     fn fault_is_skipped_once_too_few_containers_are_left() {
         let scenario: Scenario = "kill,kill-instance,cut-off:1".parse().unwrap();
         let requests = plan(&scenario.steps, true, 1, 11_000);
-        let mut record = History { instances: vec![Instance::default(); 3], ..History::default() };
+        let mut history = History { instances: vec![Instance::default(); 3], ..History::default() };
         let rows = [[true; 3], [true, true, false], [true, false, false], [false; 3]];
         for (gone, expected) in rows.into_iter().enumerate() {
-            for instance in &mut record.instances[..gone] {
+            for instance in &mut history.instances[..gone] {
                 instance.final_exit = Some(1);
             }
-            let found: Vec<_> = requests.iter().map(|fault| has_target(&record, fault)).collect();
+            let found: Vec<_> = requests.iter().map(|fault| has_target(&history, fault)).collect();
             assert_eq!(found, expected);
         }
     }
 
     #[test]
     fn crashed_container_is_awaited_until_it_has_run_for_a_while() {
-        let mut record = History { instances: vec![Instance::default()], ..History::default() };
-        assert_eq!(restarting(&record, 0), None, "it has not crashed");
-        record.instances[0].crashed = Some(5);
-        assert_eq!(restarting(&record, 60_000), Some((InstanceId::FIRST, 5)));
-        record.instances[0].final_exit = Some(1);
-        assert_eq!(restarting(&record, 60_000), None, "docker will not restart it");
-        record.instances[0].begin_life(60_000);
-        assert!(restarting(&record, 62_999).is_some() && restarting(&record, 63_000).is_none());
+        let mut history = History { instances: vec![Instance::default()], ..History::default() };
+        assert_eq!(restarting(&history, 0), None, "it has not crashed");
+        history.instances[0].crashed = Some(5);
+        assert_eq!(restarting(&history, 60_000), Some((InstanceId::FIRST, 5)));
+        history.instances[0].final_exit = Some(1);
+        assert_eq!(restarting(&history, 60_000), None, "docker will not restart it");
+        history.instances[0].begin_life(60_000);
+        assert!(restarting(&history, 62_999).is_some() && restarting(&history, 63_000).is_none());
     }
 }

@@ -114,24 +114,24 @@ impl Setup {
         let application = &self.application;
         let mut stage = Stage::new(self.members, self.replicas.into(), mode != Mode::ByHand);
         stage.hosts = application.hosts();
-        let mut record = stage.history();
-        record.roster = match (application.instances, mode) {
+        let mut history = stage.history();
+        history.roster = match (application.instances, mode) {
             (Some(_), Mode::Run { has_command: true, .. }) => Roster::Started,
             (Some(_), _) => Roster::Declared,
             (None, Mode::Run { has_schedule: true, .. }) => Roster::Whole,
             (None, _) if application.has_probes() => Roster::Whole,
             (None, _) => Roster::Discovered,
         };
-        record.instances = vec![Instance::default(); application.instances.unwrap_or_default()];
-        if record.roster == Roster::Whole && application.has_probes() {
-            record.instances.push(Instance::default());
+        history.instances = vec![Instance::default(); application.instances.unwrap_or_default()];
+        if history.roster == Roster::Whole && application.has_probes() {
+            history.instances.push(Instance::default());
         }
-        record.course.has_containers = application.has_containers;
-        record.course.asks_ready = application.ready.is_some();
-        record.course.asks_leads = application.leads.is_some();
-        record.course.asks_write = application.write.is_some();
-        record.course.asks_read = application.read.is_some();
-        drop(record);
+        history.course.has_containers = application.has_containers;
+        history.course.asks_ready = application.ready.is_some();
+        history.course.asks_leads = application.leads.is_some();
+        history.course.asks_write = application.write.is_some();
+        history.course.asks_read = application.read.is_some();
+        drop(history);
         Arc::new(stage)
     }
 

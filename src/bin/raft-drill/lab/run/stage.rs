@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// Output lines longer than this are split.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// The maximum number of output lines that the record keeps.
+/// The maximum number of output lines that the history keeps.
 const LINES_MAX: usize = 200_000;
 const COLUMNS_MAX: usize = 200;
 
@@ -32,13 +32,13 @@ pub struct Stage {
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether the proxy accepts connections for each member.
     pub listening: watch::Sender<Vec<bool>>,
-    record: Mutex<History>,
+    history: Mutex<History>,
 }
 
 impl Stage {
     pub fn new(voters: usize, replicas: usize, is_scheduled: bool) -> Self {
         let size = voters + replicas;
-        let record = History {
+        let history = History {
             began: Some(SystemTime::now()),
             ids: vec![0; size],
             lanes: vec![Vec::new(); size],
@@ -53,7 +53,7 @@ impl Stage {
             hosts: Vec::new(),
             active: watch::Sender::new(Vec::new()),
             listening: watch::Sender::new(vec![false; size]),
-            record: Mutex::new(record),
+            history: Mutex::new(history),
         }
     }
 
@@ -62,7 +62,7 @@ impl Stage {
     }
 
     pub fn history(&self) -> MutexGuard<'_, History> {
-        self.record.lock().expect("nothing panics with this lock")
+        self.history.lock().expect("nothing panics with this lock")
     }
 
     pub fn is_active(&self, kind: Kind, member: usize) -> bool {
@@ -83,15 +83,15 @@ impl Stage {
         faults::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
     }
 
-    /// Applies `judge` to a copy of the record, as if the run ended now. Runs on a blocking thread,
+    /// Applies `judge` to a copy of the history, as if the run ended now. Runs on a blocking thread,
     /// so that the proxy is not delayed.
     pub async fn review<T: Send + 'static>(
         &self,
         judge: impl FnOnce(&History) -> T + Send + 'static,
     ) -> T {
-        let mut record = self.history().clone();
-        record.close(self.now());
-        let judging = tokio::task::spawn_blocking(move || judge(&record));
+        let mut history = self.history().clone();
+        history.close(self.now());
+        let judging = tokio::task::spawn_blocking(move || judge(&history));
         judging.await.expect("the judge does not panic")
     }
 
@@ -110,12 +110,12 @@ impl Stage {
             {
                 let text = secrets::redact(&String::from_utf8_lossy(&line));
                 let shown = label.clone() + &printable(&text);
-                let mut record = stage.history();
-                if record.output.len() == LINES_MAX {
-                    record.output.pop_front();
+                let mut history = stage.history();
+                if history.output.len() == LINES_MAX {
+                    history.output.pop_front();
                 }
-                record.output.push_back((stage.now(), shown.into()));
-                drop(record);
+                history.output.push_back((stage.now(), shown.into()));
+                drop(history);
                 if let Some(echo) = &mut echo {
                     echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
                 }

@@ -25,22 +25,22 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
     let (mut current, mut since, mut is_noted) = (None, began, false);
     loop {
         sleep(POLL_INTERVAL).await;
-        let (now, record) = (stage.now(), stage.history());
-        let unread = record.ledger.audits.first().and_then(|audit| audit.failure.clone());
-        if let Some(why) = unread.or_else(|| record.final_exit()) {
+        let (now, history) = (stage.now(), stage.history());
+        let unread = history.ledger.audits.first().and_then(|audit| audit.failure.clone());
+        if let Some(why) = unread.or_else(|| history.final_exit()) {
             return Err(Ending::Obstacle(format!("before the first fault, {why}")));
         }
-        let Some(awaited) = warm_up::awaited(&record, now) else { return Ok(()) };
+        let Some(awaited) = warm_up::awaited(&history, now) else { return Ok(()) };
         if current.replace(awaited) != Some(awaited) {
             (since, is_noted) = (now, false);
         }
         if !is_quiet && !is_noted && now > since + NOTED_AFTER {
-            output::progress(&format!("The faults wait for {}", awaited.describe(&record)));
+            output::progress(&format!("The faults wait for {}", awaited.describe(&history)));
             is_noted = true;
         }
         let has_own_timeout = matches!(awaited, Awaited::Acknowledgement | Awaited::Request);
         let waited = now - if has_own_timeout { since } else { began };
-        if let Some(ending) = time_out(&record, awaited, waited) {
+        if let Some(ending) = time_out(&history, awaited, waited) {
             return Err(ending);
         }
     }
@@ -48,20 +48,20 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
 
 /// How the run ends after it has `waited` in vain. A slow start is inconclusive, because a busy
 /// host can cause it. A command without any request fails, unless it was to show a failover.
-fn time_out(record: &History, awaited: Awaited, waited: Ms) -> Option<Ending> {
+fn time_out(history: &History, awaited: Awaited, waited: Ms) -> Option<Ending> {
     let timeout = match awaited {
         Awaited::Acknowledgement => ACKNOWLEDGEMENT_WITHIN,
-        Awaited::Request if record.course.has_containers => REQUEST_WITHIN,
+        Awaited::Request if history.course.has_containers => REQUEST_WITHIN,
         Awaited::AllReady(_) | Awaited::Audit | Awaited::SteadyTraffic | Awaited::LateRequest => {
             return None;
         }
         Awaited::Ready | Awaited::Request | Awaited::Instance(_) | Awaited::Leader => START_WITHIN,
     };
     (waited >= timeout).then(|| {
-        if awaited == Awaited::Request && !record.course.knows_leader() {
+        if awaited == Awaited::Request && !history.course.knows_leader() {
             return Ending::CutShort;
         }
-        let (seconds, what) = (timeout / 1000, awaited.describe(record));
+        let (seconds, what) = (timeout / 1000, awaited.describe(history));
         Ending::Obstacle(format!(
             "the warm-up timed out after {seconds} s while waiting for {what}"
         ))
@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn containers_have_less_time_for_their_first_request() {
-        let mut record = History::default();
-        record.course.has_containers = true;
-        assert_eq!(time_out(&record, Awaited::Request, REQUEST_WITHIN - 1), None);
-        assert_eq!(time_out(&record, Awaited::Request, REQUEST_WITHIN), Some(Ending::CutShort));
+        let mut history = History::default();
+        history.course.has_containers = true;
+        assert_eq!(time_out(&history, Awaited::Request, REQUEST_WITHIN - 1), None);
+        assert_eq!(time_out(&history, Awaited::Request, REQUEST_WITHIN), Some(Ending::CutShort));
     }
 
     #[test]
@@ -89,10 +89,10 @@ mod tests {
             (Awaited::Request, true, START_WITHIN, true),
             (Awaited::Request, false, START_WITHIN, false),
         ] {
-            let mut record = History::default();
-            record.course.asks_leads = asks_leads;
-            assert_eq!(time_out(&record, awaited, timeout - 1), None, "{awaited:?}");
-            let ending = time_out(&record, awaited, timeout).unwrap();
+            let mut history = History::default();
+            history.course.asks_leads = asks_leads;
+            assert_eq!(time_out(&history, awaited, timeout - 1), None, "{awaited:?}");
+            let ending = time_out(&history, awaited, timeout).unwrap();
             assert_eq!(matches!(ending, Ending::Obstacle(_)), is_inconclusive, "{awaited:?}");
         }
     }

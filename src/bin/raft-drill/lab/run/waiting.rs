@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 /// After the last fault, a run continues for the recovery timeout plus this margin.
 pub const AFTERMATH: Ms = 1500;
-/// How often to poll the record. Polling is needed because elapsed time alone can end a wait.
+/// How often to poll the history. Polling is needed because elapsed time alone can end a wait.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// A wait for recovery ends after this wall-clock time plus five recovery timeouts. The recovery
 /// timeout alone is no bound, because it advances only while the cluster is available.
@@ -21,7 +21,7 @@ const RECOVERY_MAX: Ms = 180_000;
 /// has elapsed.
 pub async fn for_recovery(stage: &Stage, limit: Ms) -> Result<(), String> {
     let recovered = async {
-        while stage.review(move |record| recovery::is_pending(record, limit)).await {
+        while stage.review(move |history| recovery::is_pending(history, limit)).await {
             sleep(REVIEW_INTERVAL).await;
         }
     };

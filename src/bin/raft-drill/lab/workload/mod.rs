@@ -128,11 +128,11 @@ impl Workload {
         let _gate = if is_first { Some(self.gate.write().await) } else { None };
         let output = read.call(&self.launcher, reader, Method::GET, None, READ_WITHIN).await;
         let counts = output.and_then(|output| numbers::parse(&output));
-        let mut record = stage.history();
+        let mut history = stage.history();
         let counts =
-            counts.map_err(|why| format!("for {}, --read {why}", record.name_of(reader)))?;
+            counts.map_err(|why| format!("for {}, --read {why}", history.name_of(reader)))?;
         if is_first {
-            record.ledger.skip_earlier_run(&counts);
+            history.ledger.skip_earlier_run(&counts);
         }
         Ok(Reading { reader, counts })
     }
@@ -140,13 +140,13 @@ impl Workload {
 
 /// The instance whose data counts: the leader, because a standby may lag or keep what the
 /// application has lost. Fails unless the application has recovered from the latest fault.
-fn reader(record: &History, now: Ms) -> Result<InstanceId, String> {
-    let since = record.faults.last().map_or(0, |fault| fault.to);
+fn reader(history: &History, now: Ms) -> Result<InstanceId, String> {
+    let since = history.faults.last().map_or(0, |fault| fault.to);
     let served =
-        record.ledger.sent_since(since).iter().rfind(|entry| entry.acknowledged().is_some());
+        history.ledger.sent_since(since).iter().rfind(|entry| entry.acknowledged().is_some());
     let latest = served.ok_or("the application acknowledged no write after the last fault")?;
-    let now = if record.end == 0 { now } else { record.end };
-    Ok(record.leaders(now).first().copied().unwrap_or(latest.instance))
+    let now = if history.end == 0 { now } else { history.end };
+    Ok(history.leaders(now).first().copied().unwrap_or(latest.instance))
 }
 
 #[cfg(test)]
@@ -177,7 +177,7 @@ mod tests {
     async fn hanging_write_does_not_hold_up_the_next() {
         let dir = tempfile::tempdir().unwrap();
         let workload = start(&dir, "test $LAB_NUMBER != 1 || sleep 600", "true", 0);
-        until(&workload, |record| record.ledger.entries.len() > 1).await;
+        until(&workload, |history| history.ledger.entries.len() > 1).await;
         assert_eq!(workload.launcher.stage.history().ledger.entries[0].reply, Reply::Pending);
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let read = "echo >> reads; test $(wc -l < reads) -lt 3 || cat numbers";
         let workload = start(&dir, "echo $LAB_NUMBER >> numbers", read, 600_000);
-        until(&workload, |record| !record.ledger.audits.is_empty()).await;
+        until(&workload, |history| !history.ledger.audits.is_empty()).await;
         let ledger = workload.launcher.stage.history().ledger.clone();
         assert_eq!((ledger.entries[0].fate, &ledger.audits[0].failure), (Fate::Stored, &None));
     }
@@ -196,7 +196,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let read = "sleep 2; seq 15; cat numbers";
         let workload = start(&dir, "echo $LAB_NUMBER >> numbers", read, 0);
-        until(&workload, |record| !record.ledger.audits.is_empty()).await;
+        until(&workload, |history| !history.ledger.audits.is_empty()).await;
         assert_eq!(workload.launcher.stage.history().ledger.entries[0].fate, Fate::Ambiguous);
     }
 
@@ -204,7 +204,7 @@ mod tests {
     async fn failed_read_proves_nothing_although_it_printed_numbers() {
         let dir = tempfile::tempdir().unwrap();
         let workload = start(&dir, "true", "echo 1; echo no table >&2; exit 3", 0);
-        until(&workload, |record| !record.ledger.audits.is_empty()).await;
+        until(&workload, |history| !history.ledger.audits.is_empty()).await;
         let ledger = workload.launcher.stage.history().ledger.clone();
         let why = "for the application, --read ended with exit status: 3 (no table)";
         assert_eq!(ledger.audits[0].failure.as_deref(), Some(why));
@@ -214,11 +214,11 @@ mod tests {
     #[test]
     fn audit_needs_an_acknowledgement_after_the_latest_fault() {
         let faults = vec![Fault::sample(Kind::Reset, None, 1000, 2000)];
-        let mut record = History { faults, ..History::default() };
+        let mut history = History { faults, ..History::default() };
         for (sent, expected) in [(1999, None), (2000, Some(InstanceId::FIRST))] {
-            let index = record.ledger.send(InstanceId::FIRST, sent);
-            record.ledger.entries[index].reply = Reply::Acknowledged(2100);
-            assert_eq!(reader(&record, 3000).ok(), expected);
+            let index = history.ledger.send(InstanceId::FIRST, sent);
+            history.ledger.entries[index].reply = Reply::Acknowledged(2100);
+            assert_eq!(reader(&history, 3000).ok(), expected);
         }
     }
 }

@@ -127,9 +127,9 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
         _ => (None, None),
     };
     let member = TcpStream::connect(route.target).await.inspect_err(|_| {
-        let mut record = stage.history();
-        if let Some(process) = process.filter(|_| record.admits(4 * size_of::<usize>())) {
-            record.turned_away.push((process, accepted..stage.now()));
+        let mut history = stage.history();
+        if let Some(process) = process.filter(|_| history.admits(4 * size_of::<usize>())) {
+            history.turned_away.push((process, accepted..stage.now()));
         }
     })?;
     member.set_nodelay(true)?;

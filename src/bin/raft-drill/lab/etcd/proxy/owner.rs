@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 /// Variables that mark a process as a likely client of the lab.
 const MARKS: [&str; 3] = ["ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", NUMBER_VARIABLE];
 
-/// A copy of the parts of the record needed to identify a caller. The search is slow, so it runs on
+/// A copy of the parts of the history needed to identify a caller. The search is slow, so it runs on
 /// a blocking thread.
 struct Candidates {
     /// The processes that have called before, the youngest first.
@@ -33,15 +33,15 @@ enum Owner {
 }
 
 impl Candidates {
-    fn new(record: &History) -> Self {
-        let running = record.processes.iter().rev().filter(|process| process.ended.is_none());
+    fn new(history: &History) -> Self {
+        let running = history.processes.iter().rev().filter(|process| process.ended.is_none());
         let launches =
-            record.numbered().filter_map(|(id, instance)| Some((id, instance.launch.clone()?)));
+            history.numbered().filter_map(|(id, instance)| Some((id, instance.launch.clone()?)));
         Self {
             known: running.filter_map(|process| process.pid).collect(),
-            has_found_any: record.processes.iter().any(|process| process.pid.is_some()),
-            probes: record.probes.clone(),
-            roster: record.roster,
+            has_found_any: history.processes.iter().any(|process| process.pid.is_some()),
+            probes: history.probes.clone(),
+            roster: history.roster,
             launches: launches.collect(),
         }
     }
@@ -102,9 +102,9 @@ pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opti
     if pid.is_none() && !stage.history().processes.iter().any(is_same) {
         instance = instance_at(&stage.hosts, peer.ip()).await;
     }
-    let mut record = stage.history();
+    let mut history = stage.history();
     let fresh = Process { name: name.clone(), program, pid, instance, ..Process::default() };
-    record.processes.iter().rposition(is_same).or_else(|| record.add_process(fresh, stage.now()))
+    history.processes.iter().rposition(is_same).or_else(|| history.add_process(fresh, stage.now()))
 }
 
 /// The instance whose host has the address `ip`. The names are resolved concurrently, because the

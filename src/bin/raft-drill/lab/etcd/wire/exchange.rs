@@ -40,7 +40,7 @@ const UNDECODED: &str = "the lab could not decode a message, which was compresse
 pub const LOGIN: &str = "a client turned authentication on, which locks the lab out: use the lab's \
                          --login instead";
 
-/// A request in flight. `serial` is its key in the record's `open_calls`, and in `open_watches` if
+/// A request in flight. `serial` is its key in the history's `open_calls`, and in `open_watches` if
 /// it creates a watch.
 struct Pending {
     serial: u64,
@@ -58,7 +58,7 @@ pub struct Exchange {
     responses: Messages,
     /// The requests in flight, oldest first. Members answer a stream in that order.
     pending: VecDeque<Pending>,
-    /// For each watch id on the wire, the watch's serial number in the record.
+    /// For each watch id on the wire, the watch's serial number in the history.
     watches: BTreeMap<i64, u64>,
     /// The leases that this stream has kept alive.
     leases: BTreeSet<i64>,
@@ -90,15 +90,15 @@ impl Exchange {
         let is_json = path.contains("/v3/") || path.contains("/v3beta/");
         let is =
             |(grpc, json): (&str, &str)| if is_json { path.ends_with(json) } else { path == grpc };
-        let mut record = stage.history();
-        if is((AUTH_ENABLE, "/auth/enable")) && !record.course.needs_login {
-            record.go_blind(LOGIN);
+        let mut history = stage.history();
+        if is((AUTH_ENABLE, "/auth/enable")) && !history.course.needs_login {
+            history.go_blind(LOGIN);
         }
         let (method, ..) = METHODS.into_iter().find(|(_, grpc, json)| is((grpc, json)))?;
         let agent = header(head, "user-agent").unwrap_or_default();
         Some(Self {
             stage: stage.clone(),
-            client: process.map_or(LAB.into(), |at| client(&mut record, agent, at, stage.now())),
+            client: process.map_or(LAB.into(), |at| client(&mut history, agent, at, stage.now())),
             connection,
             member,
             method,
@@ -133,22 +133,22 @@ impl Exchange {
     /// so that the client's retry gets through.
     pub fn loses_request(&self) -> bool {
         let Some(pending) = self.pending.back() else { return false };
-        let mut record = self.stage.history();
-        let write = record.open_calls.get(&pending.serial).and_then(|call| call.write);
-        let Some((write, instance)) = write.zip(record.instance_of(&self.client)) else {
+        let mut history = self.stage.history();
+        let write = history.open_calls.get(&pending.serial).and_then(|call| call.write);
+        let Some((write, instance)) = write.zip(history.instance_of(&self.client)) else {
             return false;
         };
-        let mut faults = record.faults.iter().filter(|fault| fault.instance == Some(instance));
+        let mut faults = history.faults.iter().filter(|fault| fault.instance == Some(instance));
         let fault = faults.find(|fault| fault.kind == Kind::LoseRequest && !fault.ended);
         let id = fault.map(|fault| fault.id);
-        id.is_some_and(|id| record.lost_requests.entry(id).or_default().insert(write.digest))
+        id.is_some_and(|id| history.lost_requests.entry(id).or_default().insert(write.digest))
     }
 
     pub fn request(&mut self, bytes: &[u8]) {
         for payload in self.requests.read(bytes) {
             self.stage.history().requests[self.member] += 1;
             // Ignore a request that cannot be decoded, since the member should reject it. If the
-            // member answers it, `response` marks the record as incomplete.
+            // member answers it, `response` marks the history as incomplete.
             let _: Option<()> = self.begin(&payload);
         }
     }
@@ -160,9 +160,9 @@ impl Exchange {
     }
 
     fn note_queue(&self, prefix: Vec<u8>) {
-        let mut record = self.stage.history();
-        if !record.queues.contains(&prefix) && record.admits(prefix.len() + size_of::<Keys>()) {
-            record.queues.insert(prefix);
+        let mut history = self.stage.history();
+        if !history.queues.contains(&prefix) && history.admits(prefix.len() + size_of::<Keys>()) {
+            history.queues.insert(prefix);
         }
     }
 
@@ -210,19 +210,20 @@ impl Exchange {
         for prefix in request.iter().flat_map(|request| describe(request, &mut call)) {
             self.note_queue(prefix);
         }
-        let mut record = self.stage.history();
-        let serial = record.next_serial();
-        record.open_calls.insert(serial, call);
-        record.open_watches.extend(watch.map(|watch| (serial, watch)));
+        let mut history = self.stage.history();
+        let serial = history.next_serial();
+        history.open_calls.insert(serial, call);
+        history.open_watches.extend(watch.map(|watch| (serial, watch)));
         self.pending.push_back(Pending { serial, request });
         Some(())
     }
 
     fn watch(&self, create: &pb::WatchCreateRequest, requested: Ms) -> Watch {
         let keys = Keys::new(&create.key, &create.range_end);
-        let mut record = self.stage.history();
-        if *self.client != *LAB && !record.watched.contains(&keys) && record.admits(keys.bytes()) {
-            record.watched.insert(keys.clone());
+        let mut history = self.stage.history();
+        if *self.client != *LAB && !history.watched.contains(&keys) && history.admits(keys.bytes())
+        {
+            history.watched.insert(keys.clone());
         }
         Watch {
             client: self.client.clone(),
@@ -364,9 +365,9 @@ impl Exchange {
         let Some(&serial) = self.watches.get(&response.watch_id) else {
             return Some(Progress::Continues);
         };
-        let mut record = self.stage.history();
-        let is_kept = record.admits(response.events.len() * size_of::<(i64, Ms)>());
-        let watch = record.open_watches.get_mut(&serial)?;
+        let mut history = self.stage.history();
+        let is_kept = history.admits(response.events.len() * size_of::<(i64, Ms)>());
+        let watch = history.open_watches.get_mut(&serial)?;
         if response.created {
             watch.created = Some(now);
             if !watch.names_revision {
@@ -375,7 +376,7 @@ impl Exchange {
         }
         let changed = response.events.iter().filter_map(|event| event.kv.as_ref());
         watch.delivered.extend(changed.filter(|_| is_kept).map(|kv| (kv.mod_revision, now)));
-        drop(record);
+        drop(history);
         let ending = match response {
             _ if response.compact_revision != 0 => Ending::Compacted,
             _ if is_denied => Ending::Denied,
@@ -396,9 +397,9 @@ impl Exchange {
     }
 
     fn end_watch(&self, serial: u64, ending: Ending) {
-        let mut record = self.stage.history();
-        if let Some(watch) = record.open_watches.remove(&serial) {
-            record.add_watch(Watch { ended: self.stage.now(), ending, ..watch });
+        let mut history = self.stage.history();
+        if let Some(watch) = history.open_watches.remove(&serial) {
+            history.add_watch(Watch { ended: self.stage.now(), ending, ..watch });
         }
     }
 }
@@ -425,22 +426,22 @@ impl Drop for Exchange {
 }
 
 /// Registers the client with user agent `agent` in `process`, and returns its name for reports.
-fn client(record: &mut History, agent: &str, process: usize, now: Ms) -> Arc<str> {
+fn client(history: &mut History, agent: &str, process: usize, now: Ms) -> Arc<str> {
     // Keep only the start of the user agent, because libraries append their own names and versions.
     let mut words = agent.split_whitespace();
     let first = words.next().unwrap_or("unnamed");
     let further = words.take_while(|word| !first.contains('/') && !word.contains('/'));
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
-    record.enrol(process, now);
-    let caller = &record.processes[process];
+    history.enrol(process, now);
+    let caller = &history.processes[process];
     let instance = caller.instance.map_or_default(|id| format!("{id}, "));
     let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), caller.name);
-    if let Some((known, _)) = record.clients.get_key_value(&*name) {
+    if let Some((known, _)) = history.clients.get_key_value(&*name) {
         return known.clone();
     }
     let name: Arc<str> = name.into();
-    if record.admits(2 * name.len()) {
-        record.clients.insert(name.clone(), process);
+    if history.admits(2 * name.len()) {
+        history.clients.insert(name.clone(), process);
     }
     name
 }

@@ -167,9 +167,9 @@ impl Tap {
                 }
             }
             Part::Ping if self.stage.is_active(Kind::Silent, self.member) => {
-                let mut record = self.stage.history();
-                if record.admits(size_of::<Connection>() * 4) {
-                    record.pings.extend(self.connection.map(|id| (id, self.stage.now())));
+                let mut history = self.stage.history();
+                if history.admits(size_of::<Connection>() * 4) {
+                    history.pings.extend(self.connection.map(|id| (id, self.stage.now())));
                 }
             }
             Part::Ping | Part::Framing => {}

@@ -62,11 +62,11 @@ fn json_watch_is_recorded_when_it_arrives_one_byte_at_a_time() {
         chunk(r#"{"error":{"code":14,"message":"no leader"}}"#),
     ];
     assert!(responses.concat().as_bytes().chunks(1).all(|byte| tap.response(byte).is_none()));
-    let record = stage.history();
-    let watch = &record.watches[0];
+    let history = stage.history();
+    let watch = &history.watches[0];
     assert_eq!((&*watch.client, watch.first, watch.ending), ("app (sh 7)", 8, Ending::Failed));
     assert_eq!((watch.delivered.len(), watch.position()), (1, 10));
-    assert_eq!(record.blind_spot, None);
+    assert_eq!(history.blind_spot, None);
 }
 
 #[test]
@@ -134,9 +134,9 @@ fn proxy_records_a_call_as_denied_when_the_member_rejects_its_auth_token() {
         tap.response(&ok(&format!(r#"{{"result":{result}}}"#)));
     }
     assert_eq!(endings(&stage)[1], (Method::Range, Ending::Denied));
-    let record = stage.history();
+    let history = stage.history();
     assert_eq!(crate::lab::secrets::redact("abcdefgh.7"), "[redacted]");
-    let endings: Vec<_> = record.watches.iter().map(|watch| watch.ending).collect();
+    let endings: Vec<_> = history.watches.iter().map(|watch| watch.ending).collect();
     assert_eq!(endings, [Ending::Denied, Ending::Refused]);
 }
 
@@ -182,8 +182,8 @@ fn proxy_only_warns_about_an_unexpected_tls_handshake_once_it_has_recorded_a_cal
     stage.history().calls.push(Call::default());
     tap.request(&[0x16, 3, 1, 0, 0]);
     assert_eq!(tap.response(&[0x15, 3, 3]), None);
-    let record = stage.history();
-    assert_eq!((record.blind_spot, record.course.notes.len()), (None, 1));
+    let history = stage.history();
+    assert_eq!((history.blind_spot, history.course.notes.len()), (None, 1));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Turns docker's reports on the containers into the lives and processes of the record.
+//! Turns docker's reports on the containers into the lives and processes of the history.
 
 use super::inspection::{Inspection, Status};
 use super::plan::Replica;
@@ -45,27 +45,27 @@ impl Census {
         &mut self,
         index: usize,
         fresh: Inspection,
-        record: &mut History,
+        history: &mut History,
         now: Ms,
     ) -> bool {
         let (container, limit) = (&mut self.containers[index], self.limit);
         let has_started = fresh.started != container.latest.started;
         let was_alive = container.latest.status == Status::Alive;
         if was_alive && (has_started || fresh.status != Status::Alive) {
-            container.note_exit(Status::Waiting, record, now, limit);
+            container.note_exit(Status::Waiting, history, now, limit);
         }
         if let Some(id) = container.instance.filter(|_| has_started) {
-            record.instances[id.index()].begin_life(now);
+            history.instances[id.index()].begin_life(now);
         }
         if (was_alive || has_started) && fresh.status != Status::Alive {
-            container.note_exit(fresh.status, record, now, limit);
+            container.note_exit(fresh.status, history, now, limit);
         }
         container.latest = fresh;
         has_started
     }
 
     /// The process of the running container that has the address `ip`.
-    pub fn process_at(&mut self, ip: IpAddr, record: &mut History, now: Ms) -> Option<usize> {
+    pub fn process_at(&mut self, ip: IpAddr, history: &mut History, now: Ms) -> Option<usize> {
         let Container { instance, latest, process } = self.containers.iter_mut().find(|found| {
             found.latest.status == Status::Alive && found.latest.addresses.contains(&ip)
         })?;
@@ -74,15 +74,15 @@ impl Census {
             let name = format!("{} {}", latest.name(), latest.pid);
             let (program, instance) = (latest.replica.service.clone(), *instance);
             *process =
-                record.add_process(Process { name, program, instance, ..Process::default() }, now);
+                history.add_process(Process { name, program, instance, ..Process::default() }, now);
         }
         *process
     }
 
     /// The process of a caller that is no running container.
-    pub fn stranger_at(&mut self, ip: IpAddr, record: &mut History, now: Ms) -> Option<usize> {
+    pub fn stranger_at(&mut self, ip: IpAddr, history: &mut History, now: Ms) -> Option<usize> {
         let fresh = Process { name: ip.to_string(), ..Process::default() };
-        let index = self.strangers.get(&ip).copied().or_else(|| record.add_process(fresh, now))?;
+        let index = self.strangers.get(&ip).copied().or_else(|| history.add_process(fresh, now))?;
         self.strangers.insert(ip, index);
         Some(index)
     }
@@ -91,22 +91,22 @@ impl Census {
 impl Container {
     /// Ends the container's life, after which it has this `status`. Any exit that the lab has not
     /// caused is a crash, because a service is meant to run.
-    fn note_exit(&mut self, status: Status, record: &mut History, now: Ms, limit: Ms) {
+    fn note_exit(&mut self, status: Status, history: &mut History, now: Ms, limit: Ms) {
         if let Some(process) = self.process.take() {
-            record.processes[process].ended = Some(now);
+            history.processes[process].ended = Some(now);
         }
         let Some(id) = self.instance else { return };
-        let Some(life) = record.instances[id.index()].lives.last().copied() else { return };
+        let Some(life) = history.instances[id.index()].lives.last().copied() else { return };
         let exited = life.ended.unwrap_or(now);
         let is_own =
-            record.end == 0 && !record.is_exit_caused_by_lab(id, life.began, exited, limit);
-        let instance = &mut record.instances[id.index()];
+            history.end == 0 && !history.is_exit_caused_by_lab(id, life.began, exited, limit);
+        let instance = &mut history.instances[id.index()];
         instance.end_life(now);
         if is_own && life.ended.is_none() {
             instance.crashed = Some(now);
-            record.course.crashes.push(now);
+            history.course.crashes.push(now);
         }
-        if let (0, Status::Exited(code)) = (record.end, status) {
+        if let (0, Status::Exited(code)) = (history.end, status) {
             instance.final_exit = Some(code);
         }
     }
@@ -138,27 +138,30 @@ mod tests {
         let created: Vec<_> = [1, 2].map(|number| report(number, "created", 0, "")).into();
         let replicas: Vec<_> = created.iter().map(|found| found.replica.clone()).collect();
         let mut census = Census::new(created, &replicas, 11_000);
-        let mut record = History { instances: vec![Instance::default(); 2], ..History::default() };
-        assert!(census.update(0, report(1, "running", 1, "10.0.0.1"), &mut record, 10));
-        assert!(census.update(1, report(2, "running", 1, "10.0.0.2"), &mut record, 10));
-        (census, record)
+        let mut history = History { instances: vec![Instance::default(); 2], ..History::default() };
+        assert!(census.update(0, report(1, "running", 1, "10.0.0.1"), &mut history, 10));
+        assert!(census.update(1, report(2, "running", 1, "10.0.0.2"), &mut history, 10));
+        (census, history)
     }
 
     #[test]
     fn traffic_belongs_to_a_container_also_after_two_have_swapped_their_addresses() {
-        let (mut census, mut record) = running();
+        let (mut census, mut history) = running();
         let mut caller = |census: &mut Census, ip: &str| {
-            let index = census.process_at(ip.parse().unwrap(), &mut record, 20)?;
-            Some((record.processes[index].name.clone(), record.processes[index].instance?.number()))
+            let index = census.process_at(ip.parse().unwrap(), &mut history, 20)?;
+            Some((
+                history.processes[index].name.clone(),
+                history.processes[index].instance?.number(),
+            ))
         };
         assert_eq!(caller(&mut census, "10.0.0.1"), Some(("app-1 1".into(), "1".into())));
         assert_eq!(caller(&mut census, "10.0.0.9"), None);
-        census.update(0, report(1, "running", 2, "10.0.0.2"), &mut record, 30);
-        census.update(1, report(2, "running", 2, "10.0.0.1"), &mut record, 30);
-        let index = census.process_at("10.0.0.1".parse().unwrap(), &mut record, 40).unwrap();
-        assert_eq!(record.processes[index].name, "app-2 2");
-        assert_eq!(record.processes[index].instance, Some(InstanceId::from_index(1)));
-        assert_eq!(record.processes[0].ended, Some(30));
+        census.update(0, report(1, "running", 2, "10.0.0.2"), &mut history, 30);
+        census.update(1, report(2, "running", 2, "10.0.0.1"), &mut history, 30);
+        let index = census.process_at("10.0.0.1".parse().unwrap(), &mut history, 40).unwrap();
+        assert_eq!(history.processes[index].name, "app-2 2");
+        assert_eq!(history.processes[index].instance, Some(InstanceId::from_index(1)));
+        assert_eq!(history.processes[0].ended, Some(30));
     }
 
     #[test]
@@ -173,16 +176,16 @@ mod tests {
             ("exited", 1, Some(Kind::KillInstance), 1, 0, Some(3)),
             ("exited", 1, Some(Kind::StopInstance), 1, 0, Some(3)),
         ] {
-            let (mut census, mut record) = running();
+            let (mut census, mut history) = running();
             let instance = Some(InstanceId::FIRST);
-            record
+            history
                 .faults
                 .extend(fault.map(|kind| Fault { instance, ..Fault::new(0, kind, 20, 100) }));
             for now in [30, 40] {
-                census.update(0, report(1, status, starts, ""), &mut record, now);
+                census.update(0, report(1, status, starts, ""), &mut history, now);
             }
-            let first = &record.instances[0];
-            let found = (first.lives.len(), record.course.crashes.len(), first.final_exit);
+            let first = &history.instances[0];
+            let found = (first.lives.len(), history.course.crashes.len(), first.final_exit);
             assert_eq!(found, (lives, crashes, final_exit), "{status}, {starts}, {fault:?}");
             assert_eq!(first.is_running(), matches!(status, "paused" | "running"));
         }

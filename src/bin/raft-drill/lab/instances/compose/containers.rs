@@ -102,9 +102,9 @@ impl Containers {
 
     /// Makes the run inconclusive, because the lab's own trouble must not fail the application.
     pub(super) fn give_up(&self, why: &str) {
-        let mut record = self.stage.history();
-        if record.end == 0 && record.blind_spot.is_none() {
-            record.go_blind(LOST_DOCKER);
+        let mut history = self.stage.history();
+        if history.end == 0 && history.blind_spot.is_none() {
+            history.go_blind(LOST_DOCKER);
             output::progress(&format!("raft-drill: {why}"));
         }
     }
