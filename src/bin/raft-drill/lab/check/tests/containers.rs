@@ -14,9 +14,9 @@ type Row = (&'static str, fn(&mut History), Outcome, &'static str);
 
 fn check(base: impl Fn() -> History, rows: &[Row]) {
     for (name, edit, outcome, reason) in rows {
-        let mut record = base();
-        edit(&mut record);
-        let verdict = decide(&record, &Standard::default());
+        let mut history = base();
+        edit(&mut history);
+        let verdict = decide(&history, &Standard::default());
         let found = verdict.reason.unwrap_or_default();
         assert_eq!(verdict.outcome, *outcome, "{name}: {found}");
         assert!(found.contains(reason), "{name}: {found}");
@@ -24,10 +24,10 @@ fn check(base: impl Fn() -> History, rows: &[Row]) {
 }
 
 fn without_calls(kind: Kind) -> History {
-    let mut record = History { calls: Vec::new(), changes: Vec::new(), ..failover(kind) };
-    let lives = record.instances.iter_mut().flat_map(|instance| &mut instance.lives);
+    let mut history = History { calls: Vec::new(), changes: Vec::new(), ..failover(kind) };
+    let lives = history.instances.iter_mut().flat_map(|instance| &mut instance.lives);
     lives.for_each(|life| life.served = None);
-    record
+    history
 }
 
 #[test]
@@ -60,18 +60,18 @@ fn application_without_calls_is_judged_by_its_probes() {
     );
 }
 
-fn exit_for_good(record: &mut History, index: usize) {
-    record.instances[index].end_life(30_000);
-    record.instances[index].final_exit = Some(3);
+fn exit_for_good(history: &mut History, index: usize) {
+    history.instances[index].end_life(30_000);
+    history.instances[index].final_exit = Some(3);
 }
 
 #[test]
 fn container_that_stays_down_fails_the_run_if_it_cannot_restart_or_was_the_last() {
     check(
         || {
-            let mut record = failover(Kind::CutOff);
-            record.course.planned = 1;
-            record
+            let mut history = failover(Kind::CutOff);
+            history.course.planned = 1;
+            history
         },
         &[
             ("the old leader", |r| exit_for_good(r, 0), Passed, ""),

@@ -17,40 +17,40 @@ use crate::lab::history::ledger::{Counts, Ledger, Number, Reading, Reply};
 use std::ops::Range;
 
 /// Sends ten writes a second to each of two instances, which acknowledge them in these seconds.
-pub fn acknowledge(record: &mut History, seconds: [Range<Ms>; 2]) {
-    record.course.asks_write = true;
-    record.ledger = Ledger::default();
+pub fn acknowledge(history: &mut History, seconds: [Range<Ms>; 2]) {
+    history.course.asks_write = true;
+    history.ledger = Ledger::default();
     let [first, second] = seconds;
     for at in (0..END).step_by(100) {
         for (index, seconds) in [&first, &second].into_iter().enumerate() {
-            let index = record.ledger.send(InstanceId::from_index(index), at);
+            let index = history.ledger.send(InstanceId::from_index(index), at);
             let is_stored = seconds.contains(&(at / 1000));
-            record.ledger.entries[index].reply =
+            history.ledger.entries[index].reply =
                 if is_stored { Reply::Acknowledged(at) } else { Reply::Unknown };
         }
     }
 }
 
 /// Adds an audit that finds each number that is acknowledged by then, but for the `edit`.
-pub fn audit(record: &mut History, began: Ms, edit: impl FnOnce(&mut Counts)) {
-    record.course.asks_read = true;
-    let entries = record.ledger.entries.iter();
+pub fn audit(history: &mut History, began: Ms, edit: impl FnOnce(&mut Counts)) {
+    history.course.asks_read = true;
+    let entries = history.ledger.entries.iter();
     let stored = entries.filter(|entry| entry.acknowledged().is_some_and(|at| at <= began));
     let mut counts = stored.map(|entry| (entry.number, 1)).collect();
     edit(&mut counts);
-    let reader = record.ledger.acknowledgers(began).pop_last().unwrap_or(InstanceId::FIRST);
-    record.ledger.add_audit(began, Ok(Reading { reader, counts }));
+    let reader = history.ledger.acknowledgers(began).pop_last().unwrap_or(InstanceId::FIRST);
+    history.ledger.add_audit(began, Ok(Reading { reader, counts }));
 }
 
 /// Like `failover`, but only the acknowledgements show the leader. They pause from 10 s to 16 s.
 pub fn orders(kind: Kind) -> History {
-    let mut record = failover(kind);
-    (record.course.asks_leads, record.course.asks_ready) = (false, false);
-    for instance in &mut record.instances {
+    let mut history = failover(kind);
+    (history.course.asks_leads, history.course.asks_ready) = (false, false);
+    for instance in &mut history.instances {
         (instance.leads, instance.ready) = (Answers::default(), Answers::default());
     }
-    acknowledge(&mut record, [0..10, 16..120]);
-    record
+    acknowledge(&mut history, [0..10, 16..120]);
+    history
 }
 
 /// The first instance acknowledges these numbers and the odd ones between them just before 10 s.
@@ -61,9 +61,9 @@ fn lose(counts: &mut Counts) {
 }
 
 fn lossy() -> History {
-    let mut record = orders(Kind::KillInstance);
-    audit(&mut record, 60_000, lose);
-    record
+    let mut history = orders(Kind::KillInstance);
+    audit(&mut history, 60_000, lose);
+    history
 }
 
 #[test]
@@ -90,9 +90,9 @@ fn acknowledged_number_is_lost_if_the_latest_successful_read_lacks_it() {
 #[test]
 fn number_is_doubled_if_the_read_shows_it_twice() {
     let double = |number| {
-        let mut record = orders(Kind::KillInstance);
-        audit(&mut record, END, |counts| *counts.entry(number).or_insert(1) += 1);
-        record
+        let mut history = orders(Kind::KillInstance);
+        audit(&mut history, END, |counts| *counts.entry(number).or_insert(1) += 1);
+        history
     };
     let [acknowledged, failed] = [199, 201];
     for number in [acknowledged, failed] {
@@ -105,14 +105,14 @@ fn number_is_doubled_if_the_read_shows_it_twice() {
 fn lost_write_names_its_count_its_numbers_its_instance_and_its_fault() {
     type Audit = (Ms, fn(&mut Counts));
     let finding = |audits: &[Audit]| {
-        let mut record = orders(Kind::KillInstance);
-        record.faults.insert(0, Fault::sample(Kind::Reset, None, 8000, 9000));
-        record.faults.push(Fault::sample(Kind::Reset, None, 70_000, 70_100));
-        record.faults.iter_mut().enumerate().for_each(|(id, fault)| fault.id = id);
+        let mut history = orders(Kind::KillInstance);
+        history.faults.insert(0, Fault::sample(Kind::Reset, None, 8000, 9000));
+        history.faults.push(Fault::sample(Kind::Reset, None, 70_000, 70_100));
+        history.faults.iter_mut().enumerate().for_each(|(id, fault)| fault.id = id);
         for (began, edit) in audits {
-            audit(&mut record, *began, edit);
+            audit(&mut history, *began, edit);
         }
-        judge(&record, LIMIT).findings.remove(0)
+        judge(&history, LIMIT).findings.remove(0)
     };
     let at_kill = finding(&[(9900, |_| {}), (60_000, lose), (END, lose)]);
     let what = "--read lacks 8 of 1,140 acknowledged numbers. At fault 2, kill-instance 1: 8, \
@@ -136,10 +136,10 @@ fn writes_without_a_successful_last_read_or_an_acknowledgement_never_pass() {
         (|r| acknowledge(r, [0..0, 0..0]), Some("no write was acknowledged")),
     ];
     for (edit, reason) in rows {
-        let mut record = orders(Kind::KillInstance);
-        audit(&mut record, 5000, |_| {});
-        edit(&mut record);
-        let verdict = decide(&record, &Standard::default());
+        let mut history = orders(Kind::KillInstance);
+        audit(&mut history, 5000, |_| {});
+        edit(&mut history);
+        let verdict = decide(&history, &Standard::default());
         assert_eq!(verdict.reason.as_deref(), reason);
         assert_eq!(verdict.outcome, reason.map_or(Outcome::Passed, |_| Outcome::Inconclusive));
     }
@@ -147,23 +147,23 @@ fn writes_without_a_successful_last_read_or_an_acknowledgement_never_pass() {
 
 #[test]
 fn downtime_is_the_pause_between_acknowledgements_although_a_standby_is_ready() {
-    let mut record = failover(Kind::KillInstance);
-    assert_eq!(judge(&record, LIMIT).downtimes, [Some(Downtime { own: 0, with_cluster: 0 })]);
-    acknowledge(&mut record, [0..10, 33..120]);
-    record.serving = vec![0..12_000, 15_000..END];
+    let mut history = failover(Kind::KillInstance);
+    assert_eq!(judge(&history, LIMIT).downtimes, [Some(Downtime { own: 0, with_cluster: 0 })]);
+    acknowledge(&mut history, [0..10, 33..120]);
+    history.serving = vec![0..12_000, 15_000..END];
     let downtime = Downtime { own: 20_100, with_cluster: 3000 };
-    assert_eq!(judge(&record, LIMIT).downtimes, [Some(downtime)]);
-    record.serving = vec![0..9900, 33_000..END];
+    assert_eq!(judge(&history, LIMIT).downtimes, [Some(downtime)]);
+    history.serving = vec![0..9900, 33_000..END];
     let downtime = Downtime { own: 100, with_cluster: 23_100 };
-    assert_eq!(judge(&record, LIMIT).downtimes, [Some(downtime)], "the cluster was down as long");
+    assert_eq!(judge(&history, LIMIT).downtimes, [Some(downtime)], "the cluster was down as long");
 }
 
 #[test]
 fn application_without_acknowledgements_beyond_the_allowance_has_no_leader() {
     let mistake = || {
-        let mut record = orders(Kind::KillInstance);
-        acknowledge(&mut record, [0..10, 52..120]);
-        record
+        let mut history = orders(Kind::KillInstance);
+        acknowledge(&mut history, [0..10, 52..120]);
+        history
     };
     check(
         mistake,
@@ -179,9 +179,9 @@ fn application_without_acknowledgements_beyond_the_allowance_has_no_leader() {
         ],
     );
     let with_leader = || {
-        let mut record = failover(Kind::KillInstance);
-        acknowledge(&mut record, [0..10, 52..120]);
-        record
+        let mut history = failover(Kind::KillInstance);
+        acknowledge(&mut history, [0..10, 52..120]);
+        history
     };
     check(with_leader, Rule::NotReady, Fails, &[]);
 }
@@ -189,9 +189,9 @@ fn application_without_acknowledgements_beyond_the_allowance_has_no_leader() {
 #[test]
 fn lab_delays_the_next_fault_until_writes_are_acknowledged_again() {
     let pending = |resumed: Ms| {
-        let mut record = orders(Kind::Partition);
-        acknowledge(&mut record, [0..10, resumed..120]);
-        [30_000, 45_000, 60_000].map(|end| is_pending(&History { end, ..record.clone() }, LIMIT))
+        let mut history = orders(Kind::Partition);
+        acknowledge(&mut history, [0..10, resumed..120]);
+        [30_000, 45_000, 60_000].map(|end| is_pending(&History { end, ..history.clone() }, LIMIT))
     };
     assert_eq!([pending(40), pending(120)], [[true, false, false], [true, true, false]]);
 }

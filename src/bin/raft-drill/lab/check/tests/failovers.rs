@@ -20,8 +20,8 @@ fn second() -> InstanceId {
     InstanceId::from_index(1)
 }
 
-fn silence(record: &mut History) {
-    leads(record, 0, &[(0, Yes), (11, Silence), (23, No)]);
+fn silence(history: &mut History) {
+    leads(history, 0, &[(0, Yes), (11, Silence), (23, No)]);
 }
 
 /// A label, an edit, and the lack of each fault of the leader.
@@ -29,12 +29,12 @@ type Row = (&'static str, fn(&mut History), &'static [Option<Lack>]);
 
 fn check_lacks(base: impl Fn() -> History, rows: &[Row]) {
     for (name, edit, expected) in rows {
-        let mut record = base();
-        edit(&mut record);
-        let failovers = judge(&record, LIMIT).failovers;
+        let mut history = base();
+        edit(&mut history);
+        let failovers = judge(&history, LIMIT).failovers;
         let lacks: Vec<_> = failovers.iter().map(|failover| failover.lack).collect();
         assert_eq!(lacks, *expected, "{name}");
-        let outcome = decide(&record, &Standard::default()).outcome;
+        let outcome = decide(&history, &Standard::default()).outcome;
         assert!(lacks == [None] || outcome != Passed, "{name}");
     }
 }
@@ -131,10 +131,10 @@ fn failover_is_tested_only_with_a_fault_of_the_leader_a_ready_standby_and_a_succ
 #[test]
 fn probe_in_flight_at_a_fault_can_show_the_successor() {
     let judged = |first_yes| {
-        let mut record = failover(Kind::StopInstance);
-        leads(&mut record, 1, &[(0, No), (10, Yes)]);
-        record.instances[1].leads.periods[1].first = first_yes;
-        let judgement = judge(&record, LIMIT);
+        let mut history = failover(Kind::StopInstance);
+        leads(&mut history, 1, &[(0, No), (10, Yes)]);
+        history.instances[1].leads.periods[1].first = first_yes;
+        let judgement = judge(&history, LIMIT);
         (judgement.failovers[0].lack, judgement.takeovers[0])
     };
     assert_eq!(judged(9900..10_100), (None, Some(Takeover::By(second(), 0))));
@@ -143,12 +143,12 @@ fn probe_in_flight_at_a_fault_can_show_the_successor() {
 
 #[test]
 fn acknowledgements_alone_can_prove_a_failover() {
-    fn share(record: &mut History) {
-        acknowledge(record, [0..10, 0..120]);
+    fn share(history: &mut History) {
+        acknowledge(history, [0..10, 0..120]);
     }
-    fn cut_off(record: &mut History) {
-        record.instances[0].lives = vec![life(0, None)];
-        hit(record, Kind::CutOff);
+    fn cut_off(history: &mut History) {
+        history.instances[0].lives = vec![life(0, None)];
+        hit(history, Kind::CutOff);
     }
     let rows: &[Row] = &[
         ("the old leader is dead", |_| {}, &[None]),
@@ -205,35 +205,35 @@ fn acknowledgements_alone_can_prove_a_failover() {
 }
 
 /// Makes the lease of `failover` that of a lock, which the instance with this `index` holds.
-fn lock(record: &mut History, index: usize) {
-    record.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
-    record.queues.insert(b"lock/".to_vec());
-    record.lease_ends.insert(5, 15_100);
-    process(record, "", "app", 0..END);
-    record.processes[0].instance = Some(InstanceId::from_index(index));
+fn lock(history: &mut History, index: usize) {
+    history.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+    history.queues.insert(b"lock/".to_vec());
+    history.lease_ends.insert(5, 15_100);
+    process(history, "", "app", 0..END);
+    history.processes[0].instance = Some(InstanceId::from_index(index));
 }
 
 /// Lets the second instance put `key` with a lease, just after the lease of `lock` has expired.
-fn inherit(record: &mut History, key: &str) {
-    record.changes.push(change(key, 6, 15_900));
+fn inherit(history: &mut History, key: &str) {
+    history.changes.push(change(key, 6, 15_900));
     let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
-    record.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
-    process(record, "other", "app", 0..END);
-    record.processes[1].instance = Some(second());
+    history.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
+    process(history, "other", "app", 0..END);
+    history.processes[1].instance = Some(second());
 }
 
 #[test]
 fn one_tested_failover_earns_a_pass_but_a_strict_run_needs_each() {
     let verdicts = |is_silent| {
-        let mut record = failover(Kind::CutOff);
+        let mut history = failover(Kind::CutOff);
         let later = Fault::sample(Kind::CutOff, None, 50_000, 63_000);
-        record.faults.push(Fault { id: 1, instance: Some(second()), ..later });
-        leads(&mut record, 0, &[(0, Yes), (15, No), (58, Yes)]);
+        history.faults.push(Fault { id: 1, instance: Some(second()), ..later });
+        leads(&mut history, 0, &[(0, Yes), (15, No), (58, Yes)]);
         let answer = if is_silent { Silence } else { No };
-        leads(&mut record, 1, &[(0, No), (16, Yes), (55, answer), (63, No)]);
-        acknowledge(&mut record, [0..10, 16..120]);
+        leads(&mut history, 1, &[(0, No), (16, Yes), (55, answer), (63, No)]);
+        acknowledge(&mut history, [0..10, 16..120]);
         [false, true].map(|is_strict| {
-            let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
+            let verdict = decide(&history, &Standard { is_strict, ..Standard::default() });
             (verdict.outcome, verdict.summary.unwrap())
         })
     };
@@ -245,22 +245,22 @@ fn one_tested_failover_earns_a_pass_but_a_strict_run_needs_each() {
 
 #[test]
 fn single_instance_passes_without_a_failover() {
-    let mut record = failover(Kind::Kill);
-    leads(&mut record, 0, &[(0, Yes)]);
-    leads(&mut record, 1, &[(0, No)]);
-    let verdict = decide(&record, &Standard::default());
+    let mut history = failover(Kind::Kill);
+    leads(&mut history, 0, &[(0, Yes)]);
+    leads(&mut history, 1, &[(0, No)]);
+    let verdict = decide(&history, &Standard::default());
     assert!(verdict.reason.is_some_and(|why| why.contains("no fault deposed the leader")));
-    record.instances.pop();
-    assert_eq!(decide(&record, &Standard::default()).outcome, Passed);
+    history.instances.pop();
+    assert_eq!(decide(&history, &Standard::default()).outcome, Passed);
 }
 
 #[test]
 fn takeover_or_downtime_beyond_the_users_limit_fails_the_run() {
     let verdict = |takeover_max, downtime_max, stall: Ms| {
-        let mut record = orders(Kind::KillInstance);
-        record.serving = vec![0..11_000, 11_000 + stall..END];
+        let mut history = orders(Kind::KillInstance);
+        history.serving = vec![0..11_000, 11_000 + stall..END];
         let standard = Standard { takeover_max, downtime_max, ..Standard::default() };
-        let verdict = decide(&record, &standard);
+        let verdict = decide(&history, &standard);
         (verdict.outcome, verdict.charges.first().map(|charge| charge.finding.rule))
     };
     assert_eq!(verdict(Some(6000), Some(6100), 0), (Passed, None));
@@ -274,9 +274,9 @@ fn takeover_or_downtime_beyond_the_users_limit_fails_the_run() {
 #[test]
 fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
     let mistake = || {
-        let mut record = failover(Kind::StopInstance);
-        lock(&mut record, 0);
-        record
+        let mut history = failover(Kind::StopInstance);
+        lock(&mut history, 0);
+        history
     };
     check(
         mistake,
@@ -304,10 +304,10 @@ fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
 #[test]
 fn leader_that_gives_up_a_valid_lease_at_a_fault_of_one_member_gets_a_warning() {
     let mistake = || {
-        let mut record = failover(Kind::Kill);
-        lock(&mut record, 0);
-        leads(&mut record, 0, &[(0, Yes), (11, No)]);
-        record
+        let mut history = failover(Kind::Kill);
+        lock(&mut history, 0);
+        leads(&mut history, 0, &[(0, Yes), (11, No)]);
+        history
     };
     check(
         mistake,

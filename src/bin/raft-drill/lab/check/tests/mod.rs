@@ -16,7 +16,7 @@ use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
 use crate::lab::history::{History, Process};
 
-/// A record of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
+/// A history of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
 /// The key `a` changes every second, to revision N at second N.
 pub fn record(kind: Kind) -> History {
     let change = |s: u64| Change {
@@ -65,14 +65,14 @@ fn change(key: &str, lease: i64, at: Ms) -> Change {
 }
 
 /// Makes `client` a process of `program`, which has run during `time`.
-fn process(record: &mut History, client: &str, program: &str, time: std::ops::Range<Ms>) {
-    let ended = Some(time.end).filter(|end| *end < record.end);
-    record.clients.insert(client.into(), record.processes.len());
+fn process(history: &mut History, client: &str, program: &str, time: std::ops::Range<Ms>) {
+    let ended = Some(time.end).filter(|end| *end < history.end);
+    history.clients.insert(client.into(), history.processes.len());
     let (program, began) = (program.to_owned(), time.start);
-    record.processes.push(Process { program, began, ended, ..Process::default() });
+    history.processes.push(Process { program, began, ended, ..Process::default() });
 }
 
-/// The expected result of a rule for a record.
+/// The expected result of a rule for a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Level {
     Fails,
@@ -90,10 +90,10 @@ fn check(mistake: impl Fn() -> History, rule: Rule, level: Level, variants: &[Va
     let itself: Variant = (level, "the mistake", |_| {});
     let blind: Variant = (Level::Clean, "an incomplete record", |r| r.blind_spot = Some(""));
     for (level, name, change) in [itself, blind].iter().chain(variants) {
-        let mut record = mistake();
-        change(&mut record);
-        record.changes.sort_by_key(|change| change.revision);
-        let findings = judge(&record, 11_000).findings;
+        let mut history = mistake();
+        change(&mut history);
+        history.changes.sort_by_key(|change| change.revision);
+        let findings = judge(&history, 11_000).findings;
         let of_rule = findings.iter().filter(|finding| finding.rule == rule);
         let found = match of_rule.map(|finding| finding.doubt.is_none()).max() {
             Some(true) => Level::Fails,

@@ -34,14 +34,14 @@ pub fn life(began: Ms, ended: Option<Ms>) -> Life {
 }
 
 /// Adds the leader's key, with a lease that is last renewed at 9 s and expires at `expiry`.
-fn lease_until(record: &mut History, expiry: Ms) {
+fn lease_until(history: &mut History, expiry: Ms) {
     let renewal = call(Method::KeepAlive, 9000, 9001, Ending::Answered);
-    record.calls = (0..120).map(|s| read(s * 1000)).collect();
-    record.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
-    record.changes = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
+    history.calls = (0..120).map(|s| read(s * 1000)).collect();
+    history.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
+    history.changes = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
 }
 
-/// A record with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
+/// A history with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
 /// lease expires at 15 s, and the second instance leads from 16 s on.
 pub fn failover(kind: Kind) -> History {
     let instance = |leads: &[(Ms, Answer)]| Instance {
@@ -51,45 +51,45 @@ pub fn failover(kind: Kind) -> History {
         ..Instance::default()
     };
     let instances = vec![instance(&[(0, Yes), (15, No)]), instance(&[(0, No), (16, Yes)])];
-    let mut record = History { instances, roster: Roster::Started, end: END, ..history(kind) };
-    record.course.asks_ready = true;
-    record.course.asks_leads = true;
-    record.serving[0].end = END;
-    hit(&mut record, kind);
-    lease_until(&mut record, 15_000);
-    record
+    let mut history = History { instances, roster: Roster::Started, end: END, ..history(kind) };
+    history.course.asks_ready = true;
+    history.course.asks_leads = true;
+    history.serving[0].end = END;
+    hit(&mut history, kind);
+    lease_until(&mut history, 15_000);
+    history
 }
 
-pub fn hit(record: &mut History, kind: Kind) {
-    let fault = &mut record.faults[0];
+pub fn hit(history: &mut History, kind: Kind) {
+    let fault = &mut history.faults[0];
     fault.kind = kind;
     fault.member = kind.needs_member().then_some(0);
     fault.instance = kind.hits_instance().then_some(InstanceId::FIRST);
     if matches!(kind, Kind::KillInstance | Kind::StopInstance | Kind::ColdStart) {
-        record.instances[0].lives = vec![life(0, Some(10_000)), life(24_000, None)];
+        history.instances[0].lives = vec![life(0, Some(10_000)), life(24_000, None)];
     }
 }
 
-pub fn leads(record: &mut History, index: usize, turns: &[(Ms, Answer)]) {
-    record.instances[index].leads = answers(turns);
+pub fn leads(history: &mut History, index: usize, turns: &[(Ms, Answer)]) {
+    history.instances[index].leads = answers(turns);
 }
 
-pub fn ready(record: &mut History, turns: [&[(Ms, Answer)]; 2]) {
-    for (instance, turns) in record.instances.iter_mut().zip(turns) {
+pub fn ready(history: &mut History, turns: [&[(Ms, Answer)]; 2]) {
+    for (instance, turns) in history.instances.iter_mut().zip(turns) {
         instance.ready = answers(turns);
     }
 }
 
 fn two_leaders() -> History {
-    let mut record = failover(Kind::CutOff);
-    leads(&mut record, 0, &[(0, Yes), (24, No)]);
-    record
+    let mut history = failover(Kind::CutOff);
+    leads(&mut history, 0, &[(0, Yes), (24, No)]);
+    history
 }
 
 fn no_leader() -> History {
-    let mut record = failover(Kind::CutOff);
-    leads(&mut record, 1, &[(0, No)]);
-    record
+    let mut history = failover(Kind::CutOff);
+    leads(&mut history, 1, &[(0, No)]);
+    history
 }
 
 #[test]
@@ -194,11 +194,11 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
     const DOWN: &[(Ms, Answer)] = &[(0, Yes), (10, No), (24, Yes)];
     const UP: &[(Ms, Answer)] = &[(0, Yes)];
     let mistake = || {
-        let mut record = failover(Kind::Partition);
-        ready(&mut record, [DOWN; 2]);
-        record.changes.clear();
-        record.course.asks_leads = false;
-        record
+        let mut history = failover(Kind::Partition);
+        ready(&mut history, [DOWN; 2]);
+        history.changes.clear();
+        history.course.asks_leads = false;
+        history
     };
     check(
         mistake,
@@ -248,9 +248,9 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
 #[test]
 fn restarted_instance_that_never_reaches_the_cluster_is_reported() {
     let mistake = || {
-        let mut record = failover(Kind::ColdStart);
-        record.instances[0].lives[1].served = None;
-        record
+        let mut history = failover(Kind::ColdStart);
+        history.instances[0].lives[1].served = None;
+        history
     };
     check(
         mistake,
@@ -266,9 +266,9 @@ fn restarted_instance_that_never_reaches_the_cluster_is_reported() {
 #[test]
 fn application_that_fails_over_correctly_passes_every_fault_of_its_instances() {
     for kind in [Kind::KillInstance, Kind::StopInstance, Kind::FreezeInstance, Kind::CutOff] {
-        let mut record = failover(kind);
-        record.course.planned = 1;
-        let verdict = decide(&record, &Standard { is_strict: true, ..Standard::default() });
+        let mut history = failover(kind);
+        history.course.planned = 1;
+        let verdict = decide(&history, &Standard { is_strict: true, ..Standard::default() });
         assert_eq!(verdict.outcome, Outcome::Passed, "{kind:?}");
         assert_eq!(verdict.takeovers, [Some(Takeover::By(InstanceId::from_index(1), 6000))]);
     }
@@ -276,28 +276,31 @@ fn application_that_fails_over_correctly_passes_every_fault_of_its_instances() {
 
 #[test]
 fn takeover_time_and_downtime_are_measured_from_the_probes() {
-    let takeover = |record: &History| judge(record, LIMIT).takeovers[0];
-    let mut record = no_leader();
-    assert_eq!(takeover(&record), Some(Takeover::Never));
-    leads(&mut record, 0, &[(0, Yes), (15, No), (24, Yes)]);
-    assert_eq!(takeover(&record), Some(Takeover::By(InstanceId::FIRST, 14_000)));
-    leads(&mut record, 0, &[(0, Yes), (15, Silence), (17, Yes)]);
-    assert_eq!(takeover(&record), None);
+    let takeover = |history: &History| judge(history, LIMIT).takeovers[0];
+    let mut history = no_leader();
+    assert_eq!(takeover(&history), Some(Takeover::Never));
+    leads(&mut history, 0, &[(0, Yes), (15, No), (24, Yes)]);
+    assert_eq!(takeover(&history), Some(Takeover::By(InstanceId::FIRST, 14_000)));
+    leads(&mut history, 0, &[(0, Yes), (15, Silence), (17, Yes)]);
+    assert_eq!(takeover(&history), None);
 
-    ready(&mut record, [&[(0, Yes), (10, No), (24, Yes)], &[(0, Yes), (12, No), (30, Yes)]]);
-    record.serving = vec![0..12_000, 15_000..END];
-    assert_eq!(judge(&record, LIMIT).downtimes, [Some(Downtime { own: 9000, with_cluster: 3000 })]);
+    ready(&mut history, [&[(0, Yes), (10, No), (24, Yes)], &[(0, Yes), (12, No), (30, Yes)]]);
+    history.serving = vec![0..12_000, 15_000..END];
+    assert_eq!(
+        judge(&history, LIMIT).downtimes,
+        [Some(Downtime { own: 9000, with_cluster: 3000 })]
+    );
 }
 
 #[test]
 fn lab_does_not_infer_a_failed_takeover_from_a_probe_that_the_next_fault_interrupted() {
     let takeover = |next_fault: Ms| {
-        let mut record = no_leader();
-        leads(&mut record, 0, &[(0, Yes), (30, Silence)]);
-        record.instances[0].leads.periods[1].first = 30_000..30_100;
+        let mut history = no_leader();
+        leads(&mut history, 0, &[(0, Yes), (30, Silence)]);
+        history.instances[0].leads.periods[1].first = 30_000..30_100;
         let kill = Fault::sample(Kind::KillInstance, None, next_fault, 40_000);
-        record.faults.push(Fault { id: 1, ..kill });
-        judge(&record, LIMIT).takeovers[0]
+        history.faults.push(Fault { id: 1, ..kill });
+        judge(&history, LIMIT).takeovers[0]
     };
     assert_eq!([30_050, 30_150].map(takeover), [None, Some(Takeover::Never)]);
 }
@@ -305,9 +308,9 @@ fn lab_does_not_infer_a_failed_takeover_from_a_probe_that_the_next_fault_interru
 #[test]
 fn lab_run_is_inconclusive_when_no_application_instance_is_known_to_lead_at_the_end() {
     let outcome = |turns: &[(Ms, Answer)]| {
-        let mut record = no_leader();
-        leads(&mut record, 1, turns);
-        decide(&record, &Standard::default()).outcome
+        let mut history = no_leader();
+        leads(&mut history, 1, turns);
+        decide(&history, &Standard::default()).outcome
     };
     assert_eq!(outcome(&[(0, No), (12, Silence)]), Outcome::Inconclusive);
     assert_eq!(outcome(&[(0, No), (16, Yes), (115, No)]), Outcome::Inconclusive);
@@ -318,10 +321,10 @@ fn lab_run_is_inconclusive_when_no_application_instance_is_known_to_lead_at_the_
 #[test]
 fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
     let verdict = |steps_down_s: Ms| {
-        let mut record = failover(Kind::CutOff);
-        record.serving = vec![0..16_500, 23_000..END];
-        leads(&mut record, 0, &[(0, Yes), (steps_down_s, No)]);
-        let verdict = decide(&record, &Standard::default());
+        let mut history = failover(Kind::CutOff);
+        history.serving = vec![0..16_500, 23_000..END];
+        leads(&mut history, 0, &[(0, Yes), (steps_down_s, No)]);
+        let verdict = decide(&history, &Standard::default());
         let doubts = verdict.notes.iter().filter(|note| note.contains("only a stall"));
         (verdict.outcome, doubts.count())
     };
@@ -332,9 +335,9 @@ fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
 
 #[test]
 fn lab_delays_the_next_fault_until_the_application_failover_completes_or_times_out() {
-    let pending = |mut record: History| {
-        record.faults[0].to = 17_000;
-        [20_000, 50_000, 60_000].map(|end| is_pending(&History { end, ..record.clone() }, LIMIT))
+    let pending = |mut history: History| {
+        history.faults[0].to = 17_000;
+        [20_000, 50_000, 60_000].map(|end| is_pending(&History { end, ..history.clone() }, LIMIT))
     };
     assert_eq!(pending(failover(Kind::CutOff)), [true, false, false]);
     assert_eq!(pending(no_leader()), [true, true, false]);
@@ -343,10 +346,10 @@ fn lab_delays_the_next_fault_until_the_application_failover_completes_or_times_o
 #[test]
 fn lab_delays_the_next_fault_when_two_instances_have_just_begun_to_lead_at_once() {
     let pending = |old_leader: &[(Ms, Answer)]| {
-        let mut record = failover(Kind::Partition);
-        record.faults[0].to = 15_000;
-        leads(&mut record, 0, old_leader);
-        [17_500, 19_000].map(|end| is_pending(&History { end, ..record.clone() }, LIMIT))
+        let mut history = failover(Kind::Partition);
+        history.faults[0].to = 15_000;
+        leads(&mut history, 0, old_leader);
+        [17_500, 19_000].map(|end| is_pending(&History { end, ..history.clone() }, LIMIT))
     };
     assert_eq!(pending(&[(0, Yes)]), [true, false]);
     assert_eq!(pending(&[(0, Yes), (15, No)]), [false, false]);
@@ -354,13 +357,13 @@ fn lab_delays_the_next_fault_when_two_instances_have_just_begun_to_lead_at_once(
 
 #[test]
 fn lab_timeline_marks_the_periods_in_which_one_or_two_instances_lead() {
-    let mut record = two_leaders();
-    hit(&mut record, Kind::FreezeInstance);
-    leads(&mut record, 0, &[(0, Yes), (30, No)]);
-    ready(&mut record, [&[(0, Yes), (40, No), (50, Yes)], &[(0, Yes)]]);
-    record.instances[0].end_life(100_000);
+    let mut history = two_leaders();
+    hit(&mut history, Kind::FreezeInstance);
+    leads(&mut history, 0, &[(0, Yes), (30, No)]);
+    ready(&mut history, [&[(0, Yes), (40, No), (50, Yes)], &[(0, Yes)]]);
+    history.instances[0].end_life(100_000);
     let states = |at: usize| {
-        let periods = lanes(&record, END).remove(at).periods.into_iter();
+        let periods = lanes(&history, END).remove(at).periods.into_iter();
         periods
             .map(|(state, time)| format!("{} {}", time.start / 1000, state.name()))
             .collect::<Vec<_>>()

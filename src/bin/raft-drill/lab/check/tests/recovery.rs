@@ -14,12 +14,12 @@ use serde_json::json;
 
 const LIMIT: Ms = 11_000;
 
-/// Truncates `record` to what had happened by `now`.
-fn at(now: Ms, mut record: History) -> History {
-    record.calls.retain(|call| call.sent < now);
-    record.watches.retain(|watch| watch.requested < now);
-    record.changes.retain(|change| change.at < now);
-    History { end: now, ..record }
+/// Truncates `history` to what had happened by `now`.
+fn at(now: Ms, mut history: History) -> History {
+    history.calls.retain(|call| call.sent < now);
+    history.watches.retain(|watch| watch.requested < now);
+    history.changes.retain(|change| change.at < now);
+    History { end: now, ..history }
 }
 
 fn broken_watch() -> History {
@@ -45,7 +45,7 @@ fn lab_delays_the_next_fault_until_the_application_recovers_or_its_timeout_expir
     let mut resumed = broken_watch();
     resumed.watches.push(watch(10, 59, 26_000, 60_000, Ending::Failed));
     // The fault ends at 23 s.
-    for (name, record, expected) in [
+    for (name, history, expected) in [
         ("an idle client", reader(Kind::Reset, &[9]), [false, false, false]),
         ("a client that backs off", reader(Kind::Outage, &[9]), [true, true, false]),
         ("a client that has returned", reader(Kind::Outage, &[9, 26]), [true, false, false]),
@@ -56,7 +56,7 @@ fn lab_delays_the_next_fault_until_the_application_recovers_or_its_timeout_expir
         ("a lease that is too long to wait for", overdue_lease(31), [false, false, false]),
     ] {
         let pending =
-            [24_000, 30_000, 37_000].map(|now| is_pending(&at(now, record.clone()), LIMIT));
+            [24_000, 30_000, 37_000].map(|now| is_pending(&at(now, history.clone()), LIMIT));
         assert_eq!(pending, expected, "{name}");
     }
 }
@@ -70,27 +70,27 @@ fn lab_delays_the_next_fault_until_it_knows_why_a_leased_key_has_gone() {
 #[test]
 fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
     assert!(harm(&at(30_000, broken_watch()), LIMIT).is_empty());
-    let mut record = broken_watch();
-    record.course.findings = harm(&at(35_000, record.clone()), LIMIT);
-    assert_eq!(judge(&record, LIMIT).findings.len(), 1, "the same finding counts once");
-    record.watches.push(watch(10, 59, 36_000, 60_000, Ending::Failed));
-    let findings = judge(&record, LIMIT).findings;
+    let mut history = broken_watch();
+    history.course.findings = harm(&at(35_000, history.clone()), LIMIT);
+    assert_eq!(judge(&history, LIMIT).findings.len(), 1, "the same finding counts once");
+    history.watches.push(watch(10, 59, 36_000, 60_000, Ending::Failed));
+    let findings = judge(&history, LIMIT).findings;
     assert_eq!((findings.len(), findings[0].rule), (1, Rule::WatchAbandoned));
     assert!(findings[0].what.ends_with("only after the next fault."), "{findings:?}");
 }
 
 #[test]
 fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
-    let mut record =
+    let mut history =
         History { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
-    process(&mut record, "", "app", 0..60_000);
-    process(&mut record, "twin", "app", 0..60_000);
-    process(&mut record, "tool", "etcdctl", 20_000..20_100);
-    record.processes[0].connections = vec![0, 2];
-    record.watches =
+    process(&mut history, "", "app", 0..60_000);
+    process(&mut history, "twin", "app", 0..60_000);
+    process(&mut history, "tool", "etcdctl", 20_000..20_100);
+    history.processes[0].connections = vec![0, 2];
+    history.watches =
         vec![watch(1, 9, 0, 30_000, Ending::Failed), watch(1, 9, 0, 22_000, Ending::Failed)];
-    record.watches[1].client = "twin".into();
-    let views = json!(processes::views(&at(30_000, record), LIMIT, &["twin"].into()));
+    history.watches[1].client = "twin".into();
+    let views = json!(processes::views(&at(30_000, history), LIMIT, &["twin"].into()));
     let healthy = json!({
         "name": "", "is_running": true, "connections": {"node2": 2},
         "watches": {"\"a\"": ["node1"]}, "leases": {"5": 60}, "locks": {"\"s/\"": true},
@@ -106,13 +106,13 @@ fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
 #[test]
 fn delete_key_fault_takes_the_key_of_a_lock_and_spares_a_registration() {
     let keys = |queue: &str, is_guarded, instance| {
-        let mut record = History { queues: [queue.into()].into(), ..overdue_lease(60) };
-        record.changes = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
+        let mut history = History { queues: [queue.into()].into(), ..overdue_lease(60) };
+        history.changes = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
         let write = Some(Write { is_guarded, ..Write::default() });
-        record.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });
-        process(&mut record, "", "app", 0..60_000);
-        record.processes[0].instance = Some(InstanceId::FIRST);
-        let keys = lock_keys(&record, LIMIT, Some(InstanceId::from_index(instance)));
+        history.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });
+        process(&mut history, "", "app", 0..60_000);
+        history.processes[0].instance = Some(InstanceId::FIRST);
+        let keys = lock_keys(&history, LIMIT, Some(InstanceId::from_index(instance)));
         String::from_utf8(keys.join(&b' ')).unwrap()
     };
     assert_eq!(keys("s/", true, 0), "s/a");

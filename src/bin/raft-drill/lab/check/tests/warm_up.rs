@@ -17,14 +17,14 @@ use std::ops::Range;
 fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
     (0..60).find(|second| {
         let now = second * 1000;
-        let mut record = History { end: now, ..History::default() };
+        let mut history = History { end: now, ..History::default() };
         for (index, life) in lives.iter().enumerate().filter(|(_, life)| life.start <= now) {
-            process(&mut record, &index.to_string(), "app", life.clone());
-            record.processes[index].pid = Some(1);
+            process(&mut history, &index.to_string(), "app", life.clone());
+            history.processes[index].pid = Some(1);
         }
-        record.calls = calls.iter().filter(|call| call.sent <= now).cloned().collect();
-        record.watches = watches.iter().filter(|watch| watch.requested <= now).cloned().collect();
-        awaited(&record, now).is_none()
+        history.calls = calls.iter().filter(|call| call.sent <= now).cloned().collect();
+        history.watches = watches.iter().filter(|watch| watch.requested <= now).cloned().collect();
+        awaited(&history, now).is_none()
     })
 }
 
@@ -54,38 +54,38 @@ fn lab_delays_the_first_fault_until_the_application_traffic_is_steady() {
 #[test]
 fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     let instances = vec![Instance::default(); 2];
-    let mut record = History { instances, roster: Roster::Started, ..History::default() };
-    record.course.asks_ready = true;
+    let mut history = History { instances, roster: Roster::Started, ..History::default() };
+    history.course.asks_ready = true;
     let second = InstanceId::from_index(1);
     let called = vec![Life { began: 0, served: Some(1), ended: None }];
-    assert_eq!(awaited(&record, 40_000), Some(Awaited::Ready));
-    record.instances[0].ready = answers(&[(0, Yes)]);
-    assert_eq!(awaited(&record, 40_000), Some(Awaited::Request));
-    record.course.asks_leads = true;
-    record.calls = vec![read(0)];
-    record.processes = vec![Process::default()];
-    record.instances[0].lives.clone_from(&called);
-    assert_eq!(awaited(&record, 40_000), Some(Awaited::Instance(second)));
-    record.instances[1].lives = called;
-    assert_eq!(awaited(&record, 40_000), Some(Awaited::Leader));
-    record.instances[0].leads = answers(&[(0, Yes)]);
-    record.instances[1].ready = answers(&[(0, No)]);
-    assert_eq!(awaited(&record, 40_000), Some(Awaited::AllReady(second)));
-    assert_eq!(awaited(&record, 70_000), None, "a standby may never be ready");
+    assert_eq!(awaited(&history, 40_000), Some(Awaited::Ready));
+    history.instances[0].ready = answers(&[(0, Yes)]);
+    assert_eq!(awaited(&history, 40_000), Some(Awaited::Request));
+    history.course.asks_leads = true;
+    history.calls = vec![read(0)];
+    history.processes = vec![Process::default()];
+    history.instances[0].lives.clone_from(&called);
+    assert_eq!(awaited(&history, 40_000), Some(Awaited::Instance(second)));
+    history.instances[1].lives = called;
+    assert_eq!(awaited(&history, 40_000), Some(Awaited::Leader));
+    history.instances[0].leads = answers(&[(0, Yes)]);
+    history.instances[1].ready = answers(&[(0, No)]);
+    assert_eq!(awaited(&history, 40_000), Some(Awaited::AllReady(second)));
+    assert_eq!(awaited(&history, 70_000), None, "a standby may never be ready");
 }
 
 #[test]
 fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
     let instance = Instance { lives: vec![Life::default()], ..Instance::default() };
-    let mut record =
+    let mut history =
         History { instances: vec![instance; 2], roster: Roster::Started, ..History::default() };
-    record.course.asks_leads = true;
-    assert_eq!(awaited(&record, 40_000), Some(Awaited::Leader));
-    record.instances[1].leads = answers(&[(0, No), (40, Yes)]);
-    assert_eq!(awaited(&record, 49_000), Some(Awaited::LateRequest));
-    assert_eq!(awaited(&record, 51_000), None);
-    record.roster = Roster::Declared;
-    assert_eq!(awaited(&record, 51_000), Some(Awaited::Request), "a call shows that it runs");
+    history.course.asks_leads = true;
+    assert_eq!(awaited(&history, 40_000), Some(Awaited::Leader));
+    history.instances[1].leads = answers(&[(0, No), (40, Yes)]);
+    assert_eq!(awaited(&history, 49_000), Some(Awaited::LateRequest));
+    assert_eq!(awaited(&history, 51_000), None);
+    history.roster = Roster::Declared;
+    assert_eq!(awaited(&history, 51_000), Some(Awaited::Request), "a call shows that it runs");
 }
 
 #[test]
@@ -107,18 +107,18 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
 
 #[test]
 fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
-    let mut record = record(Kind::LoseRequest);
-    assert!(judge(&record, 11_000).notes.join(" ").ends_with("the instance did not write."));
-    record.lost_requests.insert(0, [7].into());
-    assert_eq!(judge(&record, 11_000).notes.join(" "), "");
+    let mut history = record(Kind::LoseRequest);
+    assert!(judge(&history, 11_000).notes.join(" ").ends_with("the instance did not write."));
+    history.lost_requests.insert(0, [7].into());
+    assert_eq!(judge(&history, 11_000).notes.join(" "), "");
 }
 
 #[test]
 fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
-        let record = History { calls, lease_ends: [(5, expiry)].into(), ..history(Kind::CutOff) };
-        judge(&record, 11_000).notes.join(" ")
+        let history = History { calls, lease_ends: [(5, expiry)].into(), ..history(Kind::CutOff) };
+        judge(&history, 11_000).notes.join(" ")
     };
     assert!(notes(40_000).ends_with("the instance's lease outlasted the fault."));
     assert_eq!(notes(15_000), "");
@@ -127,7 +127,7 @@ fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() 
 #[test]
 fn rule_is_listed_as_not_tested_only_if_the_application_uses_its_feature() {
     let concerns =
-        |record: &History| judge(record, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
+        |history: &History| judge(history, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
     let watches = vec![watch(1, 0, 0, 60_000, Ending::Cancelled)];
     assert!(concerns(&History { watches, ..history(Kind::Kill) }));
     assert!(!concerns(&record(Kind::Kill)));
