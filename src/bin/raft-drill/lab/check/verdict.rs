@@ -262,12 +262,12 @@ mod tests {
     use super::Outcome::{Failed, Inconclusive, Passed};
     use super::*;
     use crate::lab::check::standard::Standard;
-    use crate::lab::check::tests::{call, read, record, watch};
+    use crate::lab::check::tests::{call, history, read, watch};
     use crate::lab::faults::{Fault, Kind};
     use crate::lab::history::traffic::{Ending, Method};
 
     fn busy() -> History {
-        let mut history = record(Kind::Reset);
+        let mut history = history(Kind::Reset);
         history.course.planned = 1;
         history.calls = (0..60).map(|s| read(s * 1000)).collect();
         history

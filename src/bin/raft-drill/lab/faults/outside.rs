@@ -118,7 +118,7 @@ mod tests {
     use crate::lab::history::traffic::Call;
 
     /// Two local instances. The first has led until 30 s, and then gives this `answer`.
-    fn record(answer: Answer) -> History {
+    fn history(answer: Answer) -> History {
         let lives = vec![Life { began: 0, served: Some(1), ended: None }];
         let instances = vec![Instance { lives, ..Instance::default() }; 2];
         let mut history = History { instances, roster: Roster::Declared, ..History::default() };
@@ -216,7 +216,7 @@ mod tests {
             ),
         ];
         for (name, answer, edit, expected) in rows {
-            let mut history = record(answer);
+            let mut history = history(answer);
             edit(&mut history);
             assert_eq!(noticed(&mut history), expected, "{name}");
         }
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn one_loss_is_one_fault() {
-        let (mut history, mut watcher) = (record(Silence), Watcher { up_since: Some(0) });
+        let (mut history, mut watcher) = (history(Silence), Watcher { up_since: Some(0) });
         kill(&mut history);
         let fault = watcher.look(&mut history, 31_000, 11_000).unwrap();
         history.faults.push(Fault { to: 32_000, ended: true, ..fault });
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn container_whose_probe_hangs_is_dead_once_another_instance_leads() {
-        let (mut history, mut watcher) = (record(Yes), Watcher { up_since: Some(0) });
+        let (mut history, mut watcher) = (history(Yes), Watcher { up_since: Some(0) });
         history.processes[0].pid = None;
         assert!(watcher.look(&mut history, 33_000, 11_000).is_none());
         history.instances[1].leads.add(33_000..33_001, Yes, String::new());
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn leader_in_a_container_is_dead_once_it_has_no_connection_and_no_call() {
         let is_dead = |connections, last_call| {
-            let mut history = record(Silence);
+            let mut history = history(Silence);
             history.processes[0].pid = None;
             history.processes[0].connections = vec![connections];
             history.calls = vec![Call { ended: last_call, ..Call::default() }];

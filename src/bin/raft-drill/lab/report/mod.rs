@@ -387,14 +387,14 @@ impl<'r> Report<'r> {
 mod tests {
     use super::*;
     use crate::lab::check::standard::Standard;
-    use crate::lab::check::tests::{call, read, record};
+    use crate::lab::check::tests::{call, history, read};
     use crate::lab::check::verdict::decide;
     use crate::lab::faults::Kind;
     use crate::lab::history::traffic::{Call, Ending, Method};
 
     #[test]
     fn lab_report_labels_an_inconclusive_run_with_the_word_void() {
-        let mut history = record(Kind::Reset);
+        let mut history = history(Kind::Reset);
         history.course.obstacle = Some("interrupted".into());
         let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         let report =

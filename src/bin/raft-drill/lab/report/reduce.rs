@@ -157,7 +157,7 @@ pub fn search(
 mod tests {
     use super::*;
     use crate::lab::check::standard::Standard;
-    use crate::lab::check::tests::{call, read, record};
+    use crate::lab::check::tests::{call, history, read};
     use crate::lab::check::verdict::decide;
     use crate::lab::history::instance::InstanceId;
     use crate::lab::history::traffic::Ending;
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn scenario_reduction_finds_the_fewest_faults_that_reproduce_a_failure() {
-        let mut history = record(Kind::Kill);
+        let mut history = history(Kind::Kill);
         let early = |id: usize, kind| Fault { id, ..Fault::sample(kind, None, 1000, 1001) };
         history.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);
         history.faults[2].id = 2;

@@ -151,7 +151,7 @@ impl RunArgs {
     }
 
     /// Plays `scenario` in a lab of its own.
-    fn record(
+    fn history(
         &self,
         setup: &Setup,
         compose: Option<&Checked>,

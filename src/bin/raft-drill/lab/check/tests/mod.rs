@@ -18,7 +18,7 @@ use crate::lab::history::{History, Process};
 
 /// A history of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
 /// The key `a` changes every second, to revision N at second N.
-pub fn record(kind: Kind) -> History {
+pub fn history(kind: Kind) -> History {
     let change = |s: u64| Change {
         at: s * 1000,
         revision: s.cast_signed(),

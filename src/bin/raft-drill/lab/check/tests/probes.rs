@@ -2,7 +2,7 @@
 //! derived from their answers.
 
 use super::Level::{Clean, Fails};
-use super::{call, change, check, read, record};
+use super::{call, change, check, history, read};
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::probes::{Downtime, Takeover, lanes};

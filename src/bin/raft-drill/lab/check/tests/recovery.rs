@@ -1,7 +1,7 @@
 //! Tests the wait for recovery between two faults, and what the lab's web page shows meanwhile.
 
 use super::traffic::work::stopped;
-use super::{call, change, process, read, record, watch};
+use super::{call, change, history, process, read, watch};
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::recovery::{harm, is_pending};

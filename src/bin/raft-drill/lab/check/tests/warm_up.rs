@@ -1,7 +1,7 @@
 //! Tests when the first fault begins, and the notes about faults that affected no client.
 
 use super::probes::answers;
-use super::{process, put, read, record, watch};
+use super::{history, process, put, read, watch};
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::warm_up::{Awaited, awaited};
@@ -107,7 +107,7 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
 
 #[test]
 fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
-    let mut history = record(Kind::LoseRequest);
+    let mut history = history(Kind::LoseRequest);
     assert!(judge(&history, 11_000).notes.join(" ").ends_with("the instance did not write."));
     history.lost_requests.insert(0, [7].into());
     assert_eq!(judge(&history, 11_000).notes.join(" "), "");
@@ -130,5 +130,5 @@ fn rule_is_listed_as_not_tested_only_if_the_application_uses_its_feature() {
         |history: &History| judge(history, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
     let watches = vec![watch(1, 0, 0, 60_000, Ending::Cancelled)];
     assert!(concerns(&History { watches, ..history(Kind::Kill) }));
-    assert!(!concerns(&record(Kind::Kill)));
+    assert!(!concerns(&history(Kind::Kill)));
 }

@@ -3,7 +3,7 @@
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, check, process, put, read, record, watch};
+use crate::lab::check::tests::{call, check, history, process, put, read, watch};
 use crate::lab::etcd::rules::Recovery;
 use crate::lab::faults::Kind;
 use crate::lab::history::History;
@@ -43,8 +43,8 @@ fn lab_reports_a_client_whose_retries_fail_for_longer_than_the_recovery_timeout(
             }),
         ],
     );
-    let record = History { serving: vec![0..10_000, 11_000..60_000], ..mistake() };
-    assert_eq!(judge(&record, 11_000).slowest, [Some((Recovery::After(12_001), "".into()))]);
+    let history = History { serving: vec![0..10_000, 11_000..60_000], ..mistake() };
+    assert_eq!(judge(&history, 11_000).slowest, [Some((Recovery::After(12_001), "".into()))]);
 }
 
 fn dead_client() -> History {
@@ -95,10 +95,10 @@ fn client_that_stays_down_or_logged_out_is_reported_as_never_recovered() {
 
 #[test]
 fn lab_reports_a_busy_client_that_makes_no_successful_call_after_a_fault() {
-    fn wait_for_a_key(record: &mut History) {
+    fn wait_for_a_key(history: &mut History) {
         let waiting = watch(10, 9, 10_100, 60_000, Ending::Cancelled);
-        record.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
-        record.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
+        history.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
+        history.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
     }
     check(
         dead_client,
@@ -161,8 +161,8 @@ fn lab_reports_a_busy_client_that_makes_no_successful_call_after_a_fault() {
 
 #[test]
 fn lab_reports_a_client_that_unconditionally_retries_an_already_applied_put() {
-    fn double(record: &mut History) {
-        record.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
+    fn double(history: &mut History) {
+        history.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
     }
     let mistake = || {
         let lost = Call { ending: Ending::ReplyLost, ..put("a", 0, 10_000) };
@@ -225,10 +225,10 @@ fn lab_warns_about_a_client_that_retries_without_backoff() {
     fn calls(every: Ms) -> Vec<Call> {
         attempts(every).map(|at| call(Method::Range, at.start, at.end, Ending::Failed)).collect()
     }
-    fn connect(record: &mut History) {
-        process(record, "", "app", 0..60_000);
-        record.calls = Vec::new();
-        record.turned_away = attempts(4).map(|at| (0, at)).collect();
+    fn connect(history: &mut History) {
+        process(history, "", "app", 0..60_000);
+        history.calls = Vec::new();
+        history.turned_away = attempts(4).map(|at| (0, at)).collect();
     }
     check(
         || History { calls: calls(4), ..history(Kind::Outage) },

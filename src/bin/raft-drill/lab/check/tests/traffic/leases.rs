@@ -2,7 +2,7 @@
 
 use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, change, check, put, record};
+use crate::lab::check::tests::{call, change, check, history, put};
 use crate::lab::faults::Kind;
 use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
@@ -25,7 +25,7 @@ fn revoke(at: Ms) -> Call {
     Call { method: Method::Revoke, ..attempt(at, at + 1, Ending::Failed) }
 }
 
-/// A record in which lease 5, with a TTL of 6 s, is renewed at 9 s and expires at 15 s.
+/// A history in which lease 5, with a TTL of 6 s, is renewed at 9 s and expires at 15 s.
 fn leased(kind: Kind, later: Call) -> History {
     History {
         calls: vec![renewal(5, 9000), later],
@@ -84,9 +84,9 @@ fn lab_reports_a_client_that_stops_sending_keep_alives_after_an_error() {
 
 #[test]
 fn lab_reports_a_client_that_does_not_recreate_its_key_after_the_lease_expires() {
-    fn register(record: &mut History, key: &str) {
-        record.calls.extend([grant(6, 24_000), renewal(6, 59_000)]);
-        record.changes.push(change(key, 6, 24_000));
+    fn register(history: &mut History, key: &str) {
+        history.calls.extend([grant(6, 24_000), renewal(6, 59_000)]);
+        history.changes.push(change(key, 6, 24_000));
     }
     let mistake = || History {
         changes: vec![change("s/a", 5, 1000), change("s/a", 0, 14_900)],
@@ -135,12 +135,12 @@ fn lab_reports_a_client_that_does_not_recreate_its_key_after_the_lease_expires()
 #[test]
 fn lab_reports_a_client_that_rewrites_a_leased_key_without_a_lease() {
     let mistake = || {
-        let mut record =
+        let mut history =
             leased(Kind::WithholdKeepAlives, attempt(11_000, 23_000, Ending::Answered));
-        record.calls.extend([Call { lease: 5, ..put("s/a", 0, 1000) }, put("s/a", 0, 24_000)]);
+        history.calls.extend([Call { lease: 5, ..put("s/a", 0, 1000) }, put("s/a", 0, 24_000)]);
         let unleased = Change { is_delete: false, ..change("s/a", 0, 24_000) };
-        record.changes = vec![change("s/a", 5, 1000), change("s/a", 0, 14_900), unleased];
-        record
+        history.changes = vec![change("s/a", 5, 1000), change("s/a", 0, 14_900), unleased];
+        history
     };
     check(
         mistake,

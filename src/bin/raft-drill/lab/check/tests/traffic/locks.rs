@@ -2,7 +2,7 @@
 
 use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, change, check, process, put, record};
+use crate::lab::check::tests::{call, change, check, history, process, put};
 use crate::lab::etcd::rules::{LockQueue, lock_queue};
 use crate::lab::faults::Kind;
 use crate::lab::history::History;
@@ -42,26 +42,26 @@ fn is_of(call: &Call, lease: u64) -> bool {
     call.connection == Some(lease) && call.write.is_some()
 }
 
-fn share_agent(record: &mut History) {
-    for call in &mut record.calls {
+fn share_agent(history: &mut History) {
+    for call in &mut history.calls {
         call.client = "library".into();
     }
 }
 
-fn share_all(record: &mut History) {
-    share_agent(record);
-    for call in &mut record.calls {
+fn share_all(history: &mut History) {
+    share_agent(history);
+    for call in &mut history.calls {
         call.connection = None;
     }
 }
 
-fn list(record: &mut History) {
-    record.queues.clear();
-    record.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..Call::default() });
+fn list(history: &mut History) {
+    history.queues.clear();
+    history.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..Call::default() });
 }
 
-fn stop_in_time(record: &mut History) {
-    record.calls.retain(|call| !is_of(call, 1) || call.sent < 16_500);
+fn stop_in_time(history: &mut History) {
+    history.calls.retain(|call| !is_of(call, 1) || call.sent < 16_500);
 }
 
 #[test]
@@ -163,9 +163,9 @@ fn client_queued_behind_its_own_lock_key_is_reported_as_self_deadlock() {
 #[test]
 fn lab_warns_about_a_lock_holder_that_never_renews_its_lease() {
     let mistake = || {
-        let mut record = two_holders();
-        record.calls.truncate(2);
-        record
+        let mut history = two_holders();
+        history.calls.truncate(2);
+        history
     };
     check(
         mistake,
@@ -188,14 +188,14 @@ fn lab_warns_about_a_lock_holder_that_never_renews_its_lease() {
 
 #[test]
 fn lab_infers_the_holder_and_the_waiters_of_a_lock_from_recorded_traffic() {
-    let mut record = two_holders();
+    let mut history = two_holders();
     let [first, second] = [0, 1].map(InstanceId::from_index);
     for (client, id) in [("contender 1", first), ("contender 2", second)] {
-        process(&mut record, client, "app", 0..60_000);
-        record.processes[id.index()].instance = Some(id);
+        process(&mut history, client, "app", 0..60_000);
+        history.processes[id.index()].instance = Some(id);
     }
-    assert_eq!(lock_queue(&record, 11_000), LockQueue { holder: Some(second), waiters: vec![] });
-    record.changes.retain(|change| !change.is_delete);
+    assert_eq!(lock_queue(&history, 11_000), LockQueue { holder: Some(second), waiters: vec![] });
+    history.changes.retain(|change| !change.is_delete);
     let both = LockQueue { holder: Some(first), waiters: vec![second] };
-    assert_eq!(lock_queue(&record, 11_000), both);
+    assert_eq!(lock_queue(&history, 11_000), both);
 }

@@ -3,7 +3,7 @@
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, change, check, read, record, watch};
+use crate::lab::check::tests::{call, change, check, history, read, watch};
 use crate::lab::etcd::rules::Recovery;
 use crate::lab::faults::Kind;
 use crate::lab::history::History;
@@ -19,8 +19,8 @@ fn reads(every: Ms) -> Vec<Call> {
         .collect()
 }
 
-fn keep_alives(record: &mut History) {
-    for recorded in &mut record.calls {
+fn keep_alives(history: &mut History) {
+    for recorded in &mut history.calls {
         *recorded = Call {
             lease: 5,
             ttl_s: 60,

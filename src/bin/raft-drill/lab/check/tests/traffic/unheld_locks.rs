@@ -2,7 +2,7 @@
 
 use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, change, check, record};
+use crate::lab::check::tests::{call, change, check, history};
 use crate::lab::faults::Kind;
 use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
@@ -19,8 +19,8 @@ fn renewal(client: &str, lease: i64, at: Ms) -> Call {
     Call { client: client.into(), lease, ttl_s: 50, ..renewal }
 }
 
-fn name_key(record: &mut History, key: &str) {
-    for call in &mut record.calls {
+fn name_key(history: &mut History, key: &str) {
+    for call in &mut history.calls {
         call.key = key.into();
     }
 }

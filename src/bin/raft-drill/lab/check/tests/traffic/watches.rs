@@ -3,7 +3,7 @@
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, check, read, record, watch};
+use crate::lab::check::tests::{call, check, history, read, watch};
 use crate::lab::faults::{Fault, Kind};
 use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
@@ -229,9 +229,9 @@ fn lab_warns_when_a_resumed_watch_repeats_events_that_the_client_already_receive
 
 #[test]
 fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
-    fn silence(record: &mut History) {
-        record.faults[0].kind = Kind::Silent;
-        record.watches[0].connection = Some(7);
+    fn silence(history: &mut History) {
+        history.faults[0].kind = Kind::Silent;
+        history.watches[0].connection = Some(7);
     }
     let watches = || vec![watch(1, 9, 0, 60_000, Ending::Failed)];
     check(
@@ -268,22 +268,29 @@ fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
 /// many minutes.
 #[test]
 fn lab_analyses_ten_thousand_recorded_watches_within_seconds() {
-    let mut record = History { changes: Vec::new(), ..history(Kind::Kill) };
+    let mut history = History { changes: Vec::new(), ..history(Kind::Kill) };
     for number in 0..10_000 {
         let prefix = |end: char| format!("p/{number}{end}").into_bytes();
         let (distinct, shared) = (Keys::new(&prefix('/'), &prefix('0')), Keys::new(b"q/", b"q0"));
         let revision = 100 + number;
-        record.changes.push(Change { at: 11_000, revision, key: prefix('/'), ..Change::default() });
-        record.calls.push(Call { reads: vec![distinct.clone()], ..read(0) });
+        history.changes.push(Change {
+            at: 11_000,
+            revision,
+            key: prefix('/'),
+            ..Change::default()
+        });
+        history.calls.push(Call { reads: vec![distinct.clone()], ..read(0) });
         for keys in [distinct, shared] {
-            record
+            history
                 .watches
                 .push(Watch { keys: keys.clone(), ..watch(1, 9, 0, 10_000, Ending::Failed) });
-            record.watches.push(Watch { keys, ..watch(20_000, 0, 12_000, 60_000, Ending::Failed) });
+            history
+                .watches
+                .push(Watch { keys, ..watch(20_000, 0, 12_000, 60_000, Ending::Failed) });
         }
     }
     let began = Instant::now();
-    let judgement = judge(&record, 11_000);
+    let judgement = judge(&history, 11_000);
     assert_eq!((judgement.findings.len(), judgement.tally.watches_broken), (10_000, 20_000));
     assert!(began.elapsed() < Duration::from_mins(1));
 }

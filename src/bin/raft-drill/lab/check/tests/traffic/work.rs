@@ -2,7 +2,7 @@
 
 use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
-use crate::lab::check::tests::{call, change, check, put, read, record};
+use crate::lab::check::tests::{call, change, check, history, put, read};
 use crate::lab::faults::{Fault, Kind};
 use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
@@ -14,7 +14,7 @@ fn jobs(seconds: Range<Ms>) -> impl Iterator<Item = Call> {
     (2 * seconds.start..2 * seconds.end).map(|n| put(&format!("done/{n}"), n, n * 500))
 }
 
-/// A record in which a call fails at the fault and the client's writes stop, while its reads
+/// A history in which a call fails at the fault and the client's writes stop, while its reads
 /// continue.
 pub fn stopped() -> History {
     let failure = call(Method::Txn, 10_000, 10_001, Ending::Failed);
@@ -26,11 +26,11 @@ pub fn stopped() -> History {
 }
 
 /// Adds a key that blocks a lock's queue. Its 30 s lease was last renewed at `renewed`.
-fn block(record: &mut History, renewed: Ms) {
+fn block(history: &mut History, renewed: Ms) {
     let renewal = call(Method::KeepAlive, renewed, renewed, Ending::Answered);
-    record.calls.push(Call { lease: 1, ttl_s: 30, ..renewal });
-    record.changes = vec![change("l/x", 1, 9900)];
-    record.queues = [b"l/".to_vec()].into();
+    history.calls.push(Call { lease: 1, ttl_s: 30, ..renewal });
+    history.changes = vec![change("l/x", 1, 9900)];
+    history.queues = [b"l/".to_vec()].into();
 }
 
 fn by_twin(call: Call) -> Call {
@@ -112,9 +112,9 @@ fn lab_reports_an_application_that_does_not_resume_its_periodic_writes_after_a_f
 
 #[test]
 fn lab_reports_a_busy_lock_that_no_client_acquires_again_after_a_fault() {
-    fn hold(record: &mut History, seconds: Range<Ms>) {
+    fn hold(history: &mut History, seconds: Range<Ms>) {
         for at in seconds.map(|s| s * 1000) {
-            record.changes.extend([change("l/x", 1, at + 1), change("l/x", 0, at + 500)]);
+            history.changes.extend([change("l/x", 1, at + 1), change("l/x", 0, at + 500)]);
         }
     }
     let mistake = || {
@@ -125,9 +125,9 @@ fn lab_reports_a_busy_lock_that_no_client_acquires_again_after_a_fault() {
         };
         let calls = vec![renewal, call(Method::Lock, 10_000, 10_001, Ending::Failed)];
         let queues = [b"l/".to_vec()].into();
-        let mut record = History { calls, queues, changes: Vec::new(), ..history(Kind::Reset) };
-        hold(&mut record, 0..10);
-        record
+        let mut history = History { calls, queues, changes: Vec::new(), ..history(Kind::Reset) };
+        hold(&mut history, 0..10);
+        history
     };
     check(
         mistake,
