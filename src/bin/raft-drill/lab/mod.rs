@@ -188,7 +188,7 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
         history.close(stage.now());
         Ok::<_, String>(history)
     })?;
-    if !history.calls.is_empty() {
+    if !history.etcd.calls.is_empty() {
         let verdict = verdict::decide(&history, &standard);
         Report::of_open_lab(&history, &verdict).print();
     }

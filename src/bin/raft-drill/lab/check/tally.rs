@@ -54,14 +54,14 @@ pub struct Usage(BTreeSet<Rule>);
 impl Usage {
     pub fn of(history: &History, tally: &Tally) -> Self {
         let (course, any) =
-            (&history.course, |is_use: fn(&Call) -> bool| history.calls.iter().any(is_use));
+            (&history.course, |is_use: fn(&Call) -> bool| history.etcd.calls.iter().any(is_use));
         let is_used = |rule: &Rule| match rule {
             Rule::Stalled | Rule::NeverRecovered | Rule::RetryStorm => any(Call::is_unary),
             Rule::WatchAbandoned
             | Rule::EventsSkipped
             | Rule::EventsRepeated
             | Rule::WatchStranded
-            | Rule::WatchesPiledUp => !history.watches.is_empty(),
+            | Rule::WatchesPiledUp => !history.etcd.watches.is_empty(),
             Rule::LeaseLost | Rule::KeepAliveStopped => any(|call| call.lease != 0),
             Rule::RegistrationLost | Rule::RegistrationUnleased => {
                 any(|call| call.method == Method::Put && call.lease != 0)
@@ -158,9 +158,10 @@ impl Case<'_> {
     /// Explains why `fault` affected no client during `window`. Returns `None` if it may have
     /// affected a client, or if it aims at a feature that the application never uses.
     fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
-        let (mut calls, mut watches) = (self.history.calls.iter(), self.history.watches.iter());
+        let (mut calls, mut watches) =
+            (self.history.etcd.calls.iter(), self.history.etcd.watches.iter());
         let (is_met, why) = match fault.kind {
-            Kind::Compact if self.history.watches.is_empty() => return None,
+            Kind::Compact if self.history.etcd.watches.is_empty() => return None,
             Kind::LoseReply if calls.clone().all(|call| call.write.is_none()) => return None,
             Kind::WithholdKeepAlives if calls.clone().all(|call| call.lease == 0) => return None,
             Kind::Compact => (
@@ -174,12 +175,14 @@ impl Case<'_> {
                 calls.any(|call| call.ending == Ending::ReplyLost && window.contains(&call.ended)),
                 "no client wrote",
             ),
-            Kind::LoseRequest => {
-                (self.history.lost_requests.contains_key(&fault.id), "the instance did not write")
-            }
-            Kind::WithholdKeepAlives => {
-                (self.history.lease_ends.values().any(|at| window.contains(at)), "no lease ended")
-            }
+            Kind::LoseRequest => (
+                self.history.etcd.lost_requests.contains_key(&fault.id),
+                "the instance did not write",
+            ),
+            Kind::WithholdKeepAlives => (
+                self.history.etcd.lease_ends.values().any(|at| window.contains(at)),
+                "no lease ended",
+            ),
             Kind::Kill | Kind::Silent | Kind::ClientDelay => {
                 let uses = |member, time: Range<Ms>| {
                     fault.concerns(member)
@@ -194,7 +197,7 @@ impl Case<'_> {
                 let is_own = |client| self.history.instance_of(client) == fault.instance;
                 let renewals = calls.filter(|call| call.ttl_s > 0 && call.sent < fault.from);
                 let ends = renewals.filter(|call| is_own(&call.client)).map(|call| {
-                    self.history.lease_ends.get(&call.lease).copied().unwrap_or(Ms::MAX)
+                    self.history.etcd.lease_ends.get(&call.lease).copied().unwrap_or(Ms::MAX)
                 });
                 let first_end = ends.filter(|end| *end >= fault.from).min();
                 let is_beyond_lease = first_end.is_none_or(|end| end <= fault.to + NOTICED_WITHIN);

@@ -145,12 +145,12 @@ fn weigh(
         inconclusive(HELD)
     } else if let Some(why) = &course.failure {
         (Outcome::Failed, Some(why.clone()))
-    } else if history.calls.is_empty() && !history.stands_alone() {
+    } else if history.etcd.calls.is_empty() && !history.stands_alone() {
         let why = if course.has_containers { SILENT_CONTAINERS } else { SILENT_COMMAND };
         (Outcome::Failed, Some(why.to_owned()))
     } else if let Some(why) = history.final_exit().filter(|_| is_deserted(history)) {
         (Outcome::Failed, Some(format!("no instance is left: {why}")))
-    } else if course.needs_login && !history.calls.iter().any(is_login) {
+    } else if course.needs_login && !history.etcd.calls.iter().any(is_login) {
         inconclusive(NO_LOGIN)
     } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
         (Outcome::Failed, Some(CRASH_LOOP.to_owned()))
@@ -173,7 +173,8 @@ fn weigh(
     } else if standard.is_blurred(history, judgement) {
         inconclusive(BLURRED)
     } else if !history.stands_alone() && is_idle(history) {
-        let is_trying = history.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
+        let is_trying =
+            history.etcd.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
         inconclusive(if is_trying { UNRECOVERED } else { IDLE })
     } else {
         (Outcome::Passed, None)
@@ -213,7 +214,7 @@ fn harm_by_counter(history: &History, charges: &[Charge]) -> Option<String> {
 fn is_harmed_by_hold(history: &History, limit: Ms) -> bool {
     let crash = history.course.crashes.last().filter(|_| history.course.failure.is_some());
     history.holds.iter().any(|hold| {
-        history.calls.is_empty()
+        history.etcd.calls.is_empty()
             || crash.is_some_and(|at| (hold.start..hold.end + limit).contains(at))
     })
 }
@@ -249,11 +250,12 @@ fn is_deserted(history: &History) -> bool {
 fn is_idle(history: &History) -> bool {
     let begin = history.faults.first().map_or(history.end, |fault| fault.from);
     let middle = begin.midpoint(history.end);
-    let answers = history.calls.iter().filter(|call: &&Call| call.is_served() && !is_login(call));
-    let events = history.watches.iter().flat_map(|watch| &watch.delivered);
+    let answers =
+        history.etcd.calls.iter().filter(|call: &&Call| call.is_served() && !is_login(call));
+    let events = history.etcd.watches.iter().flat_map(|watch| watch.delivered.iter());
     let times = answers.map(|call| call.ended).chain(events.map(|(_, at)| *at));
     let latest = times.filter(|at| *at < history.end).max().unwrap_or_default();
-    let is_watching = history.watches.iter().any(|watch| watch.ended >= middle);
+    let is_watching = history.etcd.watches.iter().any(|watch| watch.ended >= middle);
     latest < begin || latest < middle && latest + IDLE_AFTER < history.end && !is_watching
 }
 
@@ -269,18 +271,18 @@ mod tests {
     fn busy() -> History {
         let mut history = history(Kind::Reset);
         history.course.planned = 1;
-        history.calls = (0..60).map(|s| read(s * 1000)).collect();
+        history.etcd.calls = (0..60).map(|s| read(s * 1000)).collect();
         history
     }
 
     fn die(history: &mut History) {
-        history.calls.truncate(10);
-        history.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
+        history.etcd.calls.edit().truncate(10);
+        history.etcd.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
     }
 
     fn repeat_events(history: &mut History) {
-        history.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
-        history.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
+        history.etcd.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
+        history.etcd.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
     }
 
     /// A label, an edit to a passing record, the expected outcomes without and with `--strict`,
@@ -312,7 +314,7 @@ mod tests {
                 "a login",
                 |r| {
                     r.course.needs_login = true;
-                    r.calls.push(call(Method::Authenticate, 0, 1, Ending::Answered));
+                    r.etcd.calls.push(call(Method::Authenticate, 0, 1, Ending::Answered));
                 },
                 [Passed; 2],
                 "",
@@ -331,13 +333,18 @@ mod tests {
             ),
             ("a dead client", die, [Failed; 2], ""),
             ("a warning", repeat_events, [Passed, Failed], ""),
-            ("one call", |r| r.calls.truncate(1), [Inconclusive; 2], "idle"),
-            ("calls until the first fault", |r| r.calls.truncate(12), [Inconclusive; 2], "idle"),
+            ("one call", |r| r.etcd.calls.edit().truncate(1), [Inconclusive; 2], "idle"),
+            (
+                "calls until the first fault",
+                |r| r.etcd.calls.edit().truncate(12),
+                [Inconclusive; 2],
+                "idle",
+            ),
             (
                 "only a watch, with events",
                 |r| {
-                    r.calls.truncate(1);
-                    r.watches.push(watch(1, 59, 0, 60_000, Ending::Cancelled));
+                    r.etcd.calls.edit().truncate(1);
+                    r.etcd.watches.push(watch(1, 59, 0, 60_000, Ending::Cancelled));
                 },
                 [Passed; 2],
                 "",
@@ -345,8 +352,8 @@ mod tests {
             (
                 "only a watch, without events",
                 |r| {
-                    r.calls.truncate(1);
-                    r.watches.push(watch(1, 0, 0, 60_000, Ending::Cancelled));
+                    r.etcd.calls.edit().truncate(1);
+                    r.etcd.watches.push(watch(1, 0, 0, 60_000, Ending::Cancelled));
                 },
                 [Inconclusive; 2],
                 "idle",
@@ -354,13 +361,13 @@ mod tests {
             (
                 "a short test that is slow to exit",
                 |r| {
-                    r.calls.truncate(11);
+                    r.etcd.calls.edit().truncate(11);
                     r.end = 11_500;
                 },
                 [Passed; 2],
                 "",
             ),
-            ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
+            ("no call", |r| r.etcd.calls.edit().clear(), [Failed; 2], "no request"),
         ]);
     }
 
@@ -408,12 +415,17 @@ mod tests {
                 [Inconclusive; 2],
                 "TLS",
             ),
-            ("served half of the time", |r| r.serving[0].end = 36_000, [Passed; 2], ""),
-            ("served less than half", |r| r.serving[0].end = 34_000, [Inconclusive; 2], "too busy"),
+            ("served half of the time", |r| r.etcd.serving[0].end = 36_000, [Passed; 2], ""),
+            (
+                "served less than half",
+                |r| r.etcd.serving[0].end = 34_000,
+                [Inconclusive; 2],
+                "too busy",
+            ),
             (
                 "served less than half, with a planned outage",
                 |r| {
-                    r.serving[0].end = 34_000;
+                    r.etcd.serving[0].end = 34_000;
                     r.faults[0].kind = Kind::Outage;
                 },
                 [Passed; 2],
@@ -437,7 +449,7 @@ mod tests {
                 "no call",
                 |r| {
                     r.add_hold(1000..3800);
-                    r.calls.clear();
+                    r.etcd.calls.edit().clear();
                 },
                 [Inconclusive; 2],
                 "too busy",

@@ -3,9 +3,10 @@
 
 use crate::lab::etcd::rules::key_pattern;
 use crate::lab::etcd::rules::work::BUSY_TIMES;
+use crate::lab::history::History;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::{Answer, Answers, Instance, InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;
-use crate::lab::history::{History, Process};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The application's traffic counts as steady once no new watch or key pattern has appeared for
@@ -53,7 +54,8 @@ impl Awaited {
             Self::Ready => format!("--ready: {}", latest(|instance| &instance.ready)),
             Self::Request => "a request to ETCD_ENDPOINTS".to_owned(),
             Self::Instance(id) => {
-                let mut clients = history.clients.values().map(|at| &history.processes[*at]);
+                let mut clients =
+                    history.etcd.clients.values().map(|at| &history.etcd.processes[*at]);
                 let unassigned =
                     clients.find(|process| process.instance.is_none() && process.ended.is_none());
                 let hint = unassigned.map(|process| {
@@ -137,7 +139,7 @@ fn up_since(history: &History) -> Ms {
 
 fn is_steady(history: &History, now: Ms) -> bool {
     let clients: Vec<&Process> =
-        history.clients.values().map(|at| &history.processes[*at]).collect();
+        history.etcd.clients.values().map(|at| &history.etcd.processes[*at]).collect();
     let first = clients.iter().map(|process| process.began).min().unwrap_or_default();
     let last_instance =
         history.instances.iter().filter_map(|instance| instance.lives.first()?.served).max();
@@ -151,7 +153,8 @@ fn is_steady(history: &History, now: Ms) -> bool {
     let oldest = clients.iter().filter(stays).map(|process| process.began).min();
     // An application that runs short commands in a loop also counts as started. It has no
     // long-running process, but keeps calling for longer than a setup script does.
-    let calls: Times = history.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
+    let calls: Times =
+        history.etcd.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
     let looping = calls.spans().find(|span| span.contains(&now) && span.start + 2 * QUIET <= now);
     let since = oldest.filter(|began| began + QUIET <= now).or(looping.map(|span| span.start));
     let Some(since) = since.map(|since| since.max(last_instance.unwrap_or_default())) else {
@@ -163,11 +166,11 @@ fn is_steady(history: &History, now: Ms) -> bool {
 /// Whether the application's traffic is still ramping up. Either a watch of new keys has just
 /// begun, or a recently written key pattern has too few writes yet to count as regular.
 fn is_growing(history: &History, now: Ms) -> bool {
-    let watches = || history.watches.iter().chain(history.open_watches.values());
+    let watches = || history.etcd.watches.iter().chain(history.etcd.open_watches.values());
     let old: BTreeSet<_> =
         watches().filter(|watch| watch.requested + QUIET <= now).map(|watch| &watch.keys).collect();
     let mut writes: BTreeMap<Vec<u8>, Vec<Ms>> = BTreeMap::new();
-    for call in history.calls.iter().filter(|call| call.applied_write().is_some()) {
+    for call in history.etcd.calls.iter().filter(|call| call.applied_write().is_some()) {
         writes.entry(key_pattern(&call.key)).or_default().push(call.ended);
     }
     let is_young =

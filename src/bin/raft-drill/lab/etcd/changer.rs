@@ -53,7 +53,8 @@ pub async fn run(testbed: &Testbed) -> ! {
         let changes: Vec<Change> = {
             let history = &mut *testbed.stage.history();
             store.follow(history);
-            let rest = history.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
+            let rest =
+                history.etcd.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
             let turn: Vec<&Keys> = rest.take(CHANGES_AT_ONCE).collect();
             last = turn.get(CHANGES_AT_ONCE - 1).map(|keys| (*keys).clone());
             let changes = store.changes(&turn, history);
@@ -73,7 +74,7 @@ pub async fn run(testbed: &Testbed) -> ! {
 
 impl Store {
     fn follow(&mut self, history: &History) {
-        for change in &history.changes[self.changes_seen..] {
+        for change in history.etcd.changes.iter_from(self.changes_seen) {
             if change.is_delete {
                 self.existing.remove(&change.key);
             } else {
@@ -81,13 +82,13 @@ impl Store {
             }
             self.ever_leased.extend((change.lease != 0).then(|| change.key.clone()));
         }
-        for call in &history.calls[self.calls_seen..] {
+        for call in history.etcd.calls.iter_from(self.calls_seen) {
             if call.applied_write().is_some_and(|write| write.is_guarded) {
                 *self.guarded_writes.entry(call.key.clone()).or_default() += 1;
             }
         }
-        self.changes_seen = history.changes.len();
-        self.calls_seen = history.calls.len();
+        self.changes_seen = history.etcd.changes.len();
+        self.calls_seen = history.etcd.calls.len();
     }
 
     /// Finds a key in `keys` that is safe to rewrite. Lock keys and conditionally written keys are
@@ -99,14 +100,14 @@ impl Store {
         existing.find(|key| {
             let allowed = usize::from(!self.ever_leased.contains(*key));
             self.guarded_writes.get(*key).is_none_or(|count| *count <= allowed)
-                && !history.queues.contains(directory(key))
+                && !history.etcd.queues.contains(directory(key))
                 && !self.counters.contains(*key)
         })
     }
 
     fn changes(&mut self, turn: &[&Keys], history: &History) -> Vec<Change> {
         let may_create =
-            history.watched.iter().all(|keys| self.rewritable(keys, history).is_none());
+            history.etcd.watched.iter().all(|keys| self.rewritable(keys, history).is_none());
         let mut change = |keys: &&Keys| {
             let is_single = keys.end.is_empty();
             let counter = if is_single { keys.key.clone() } else { [&keys.key, NAME].concat() };
@@ -121,8 +122,8 @@ impl Store {
                 return Some(Change::Rewrite(key.clone()));
             }
             // Never create a lock's key: without a lease, it would hold the lock for ever.
-            let is_lock =
-                self.ever_leased.contains(&counter) || history.queues.contains(directory(&counter));
+            let is_lock = self.ever_leased.contains(&counter)
+                || history.etcd.queues.contains(directory(&counter));
             let is_free = keys.contains(&counter) && !is_lock && !self.existing.contains(&counter);
             (may_create && is_free).then(|| {
                 self.counters.insert(counter.clone());
@@ -167,8 +168,8 @@ mod tests {
             None => Keys::new(key.as_bytes(), b""),
         };
         let set = |keys: &str| keys.split(' ').map(Vec::from).collect::<BTreeSet<_>>();
-        let watched = watched.iter().map(keys).collect();
-        let history = History { queues: set("lock/"), watched, ..History::default() };
+        let watched = watched.iter().map(keys);
+        let history = History::default().with_queues(set("lock/")).with_watched(watched);
         let mut store = Store {
             existing: set("routes/a services/a lock/7 leader jobs/a jobs/b"),
             ever_leased: set("services/a lock/7 leader old-leader"),
@@ -181,7 +182,7 @@ mod tests {
             Change::Rewrite(key) => format!("rewrite {}", key.escape_ascii()),
             Change::Count(key) => format!("count {}", key.escape_ascii()),
         };
-        let changes = store.changes(&history.watched.iter().collect::<Vec<_>>(), &history);
+        let changes = store.changes(&history.etcd.watched.iter().collect::<Vec<_>>(), &history);
         changes.into_iter().map(word).collect::<Vec<_>>().join(", ")
     }
 

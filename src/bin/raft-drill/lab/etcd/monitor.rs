@@ -1,9 +1,10 @@
 //! Records the cluster's actual state, over connections that bypass the proxy and its faults.
 
 use super::wire::LOGIN;
+use crate::lab::history::History;
+use crate::lab::history::etcd::{Election, Role};
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::history::traffic::Change;
-use crate::lab::history::{Election, History, Role};
 use crate::lab::instances::procfs;
 use crate::lab::run::stage::Stage;
 use crate::shared::cluster::processes::member_name;
@@ -49,7 +50,7 @@ async fn follow_processes(stage: Arc<Stage>) {
         sleep(LEASES_INTERVAL).await;
         let (now, history) = (stage.now(), &mut *stage.history());
         let mut present = BTreeSet::new();
-        for process in history.processes.iter_mut().filter(|process| process.ended.is_none()) {
+        for process in history.etcd.processes.iter_mut().filter(|process| process.ended.is_none()) {
             process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
             present.extend(process.instance.filter(|_| process.ended.is_none()));
         }
@@ -69,7 +70,7 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
         let deadline = if stage.is_scheduled { BUSY_DEADLINE } else { DEADLINE / 2 };
         let status = status(&link, deadline).await;
         if let Some(head) = status.as_ref().and_then(|status| status.header) {
-            stage.history().ids[member] = head.member_id;
+            stage.history().etcd.ids[member] = head.member_id;
         }
         let view = status.map(|status| (status.leader, status.raft_term));
         {
@@ -90,7 +91,7 @@ fn note_role(
     member: usize,
     at: Ms,
 ) {
-    let ids = history.ids.clone();
+    let ids = history.etcd.ids.clone();
     let claims = |member: usize| views[member].filter(|(id, _)| *id == ids[member]);
     let role = match views[member] {
         None => Role::Unreachable,
@@ -98,19 +99,19 @@ fn note_role(
         Some(_) if claims(member).is_some() => Role::Leader,
         Some(_) => Role::Follower,
     };
-    if history.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
-        history.lanes[member].push((at, role));
+    if history.etcd.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
+        history.etcd.lanes[member].push((at, role));
     }
     // A deposed leader may still claim the role, so a claim counts only with a quorum.
     let has_quorum =
         |claim| 2 * views[..voters].iter().filter(|view| **view == claim).count() > voters;
     let leader =
         (0..views.len()).find(|index| claims(*index).is_some() && has_quorum(claims(*index)));
-    history.leader = leader;
+    history.etcd.leader = leader;
     if let Some((leader, (_, term))) = leader.zip(leader.and_then(claims))
-        && history.elections.last().is_none_or(|last| last.term < term)
+        && history.etcd.elections.last().is_none_or(|last| last.term < term)
     {
-        history.elections.push(Election { at_ms: at, leader: member_name(leader), term });
+        history.etcd.elections.push(Election { at_ms: at, leader: member_name(leader), term });
     }
 }
 
@@ -130,7 +131,7 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut previous = None;
     loop {
         sleep(PROBE_INTERVAL).await;
-        let Some(leader) = stage.history().leader else { continue };
+        let Some(leader) = stage.history().etcd.leader else { continue };
         let term = read(&links[leader], DEADLINE)
             .await
             .ok()
@@ -138,10 +139,10 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
             .map(|head| head.raft_term);
         let is_same_term = std::mem::replace(&mut previous, term) == term;
         let (now, mut history) = (stage.now(), stage.history());
-        match history.serving.last_mut() {
+        match history.etcd.serving.last_mut() {
             _ if term.is_none() => {}
             Some(last) if is_same_term && now - last.end <= PROBE_GAP_MAX => last.end = now,
-            _ => history.serving.push(now..now),
+            _ => history.etcd.serving.push(now..now),
         }
     }
 }
@@ -149,25 +150,25 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
 async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     loop {
         sleep(LEASES_INTERVAL).await;
-        let Some(leader) = stage.history().leader else { continue };
+        let Some(leader) = stage.history().etcd.leader else { continue };
         let list = links[leader].unary(grpc::LEASE_LEASES, &LeaseLeasesRequest {}, DEADLINE).await;
         let Ok(LeaseLeasesResponse { leases, .. }) = list else { continue };
         let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
         let now = stage.now();
         let history = &mut *stage.history();
-        let ended: Vec<i64> = history.leases.difference(&leases).copied().collect();
+        let ended: Vec<i64> = history.etcd.leases.difference(&leases).copied().collect();
         for id in ended {
-            history.ttls_s.remove(&id);
+            history.etcd.ttls_s.remove(&id);
             if history.admits(size_of::<(i64, Ms)>()) {
-                history.lease_ends.insert(id, now);
+                history.etcd.lease_ends.insert(id, now);
             }
         }
         // If a lease reappears, forget that it had ended. It may have been missing only because a
         // newly started leader had not applied the lease's grant yet.
-        for id in leases.difference(&history.leases) {
-            history.lease_ends.remove(id);
+        for id in leases.difference(&history.etcd.leases) {
+            history.etcd.lease_ends.remove(id);
         }
-        history.leases = leases;
+        history.etcd.leases = leases;
     }
 }
 
@@ -176,9 +177,9 @@ async fn follow_changes(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut next = 1;
     loop {
         sleep(STATUS_INTERVAL).await;
-        let Some(leader) = stage.history().leader else { continue };
+        let Some(leader) = stage.history().etcd.leader else { continue };
         let deposed = async {
-            while stage.history().leader == Some(leader) {
+            while stage.history().etcd.leader == Some(leader) {
                 sleep(STATUS_INTERVAL).await;
             }
         };
@@ -217,7 +218,13 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
             let kv = event.kv?;
             let (revision, key, lease) = (kv.mod_revision, kv.key.to_vec(), kv.lease);
             if history.admits(size_of::<Change>() + key.len()) {
-                history.changes.push(Change { at: stage.now(), revision, key, is_delete, lease });
+                history.etcd.changes.push(Change {
+                    at: stage.now(),
+                    revision,
+                    key,
+                    is_delete,
+                    lease,
+                });
             }
             *next = revision + 1;
         }

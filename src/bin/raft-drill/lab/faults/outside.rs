@@ -87,11 +87,12 @@ fn last_led(history: &History, id: InstanceId, since: Ms) -> Option<Ms> {
 /// process there, but a live instance would campaign again. The probe of a stopped container may
 /// hang, so its last yes counts only until another instance leads.
 fn note_vanishing(history: &mut History, id: InstanceId, led: Ms, now: Ms) {
-    let mut processes = history.processes.iter().filter(|process| process.instance == Some(id));
+    let mut processes =
+        history.etcd.processes.iter().filter(|process| process.instance == Some(id));
     let is_unconnected = processes.all(|process| {
         process.pid.is_none() && process.connections.iter().all(|count| *count == 0)
     });
-    let mut calls = history.calls.iter().rev().take_while(|call| call.ended > led);
+    let mut calls = history.etcd.calls.iter().rev().take_while(|call| call.ended > led);
     let heard = calls.find(|call| history.instance_of(&call.client) == Some(id));
     let heard = heard.map_or(led, |call| call.ended);
     let is_watched = history.roster == Roster::Started;
@@ -112,7 +113,7 @@ fn is_lost(history: &History, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::history::Process;
+    use crate::lab::history::etcd::Process;
     use crate::lab::history::instance::Answer::{No, Silence, Yes};
     use crate::lab::history::instance::{Instance, Life};
     use crate::lab::history::traffic::Call;
@@ -128,8 +129,8 @@ mod tests {
             history.instances[0].leads.add(30_200..30_201, answer, String::new());
         }
         let instance = Some(InstanceId::FIRST);
-        history.processes = vec![Process { pid: Some(7), instance, ..Process::default() }];
-        history.clients.insert("".into(), 0);
+        history.etcd.processes = vec![Process { pid: Some(7), instance, ..Process::default() }];
+        history.etcd.clients.insert("".into(), 0);
         history
     }
 
@@ -234,10 +235,10 @@ mod tests {
     #[test]
     fn container_whose_probe_hangs_is_dead_once_another_instance_leads() {
         let (mut history, mut watcher) = (history(Yes), Watcher { up_since: Some(0) });
-        history.processes[0].pid = None;
+        history.etcd.processes[0].pid = None;
         assert!(watcher.look(&mut history, 33_000, 11_000).is_none());
         history.instances[1].leads.add(33_000..33_001, Yes, String::new());
-        history.calls = vec![Call { ended: 33_000, ..Call::default() }];
+        *history.etcd.calls.edit() = vec![Call { ended: 33_000, ..Call::default() }];
         let fault = watcher.look(&mut history, 34_000, 11_000).unwrap();
         history.faults.push(fault);
         assert!(history.instances[0].is_running(), "the instance has just called");
@@ -249,9 +250,9 @@ mod tests {
     fn leader_in_a_container_is_dead_once_it_has_no_connection_and_no_call() {
         let is_dead = |connections, last_call| {
             let mut history = history(Silence);
-            history.processes[0].pid = None;
-            history.processes[0].connections = vec![connections];
-            history.calls = vec![Call { ended: last_call, ..Call::default() }];
+            history.etcd.processes[0].pid = None;
+            history.etcd.processes[0].connections = vec![connections];
+            *history.etcd.calls.edit() = vec![Call { ended: last_call, ..Call::default() }];
             noticed(&mut history).unwrap();
             !history.instances[0].is_running()
         };

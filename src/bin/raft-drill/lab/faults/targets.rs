@@ -4,9 +4,9 @@ use super::{Fault, Kind};
 use crate::lab::check::probes;
 use crate::lab::etcd::rules::{LockQueue, lock_queue};
 use crate::lab::history::History;
-use crate::lab::history::instance::{InstanceId, Launch, Ms, Roster};
+use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::instances::procfs;
-use crate::lab::instances::procfs::Status;
+use crate::lab::instances::procfs::{Launch, Status};
 use crate::lab::run::stage::Stage;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
@@ -102,7 +102,7 @@ fn choose(
 /// The member at which the application's leader has last renewed a lease.
 pub fn member_of_leader(history: &History, now: Ms) -> Option<usize> {
     let leader = *history.leaders(now).first()?;
-    let mut renewals = history.calls.iter().rev().filter(|call| call.ttl_s > 0);
+    let mut renewals = history.etcd.calls.iter().rev().filter(|call| call.ttl_s > 0);
     Some(renewals.find(|call| history.instance_of(&call.client) == Some(leader))?.member)
 }
 
@@ -130,16 +130,15 @@ impl<'s> Strike<'s> {
     /// `expiring` are the leases of all clients that could expire during `fault`.
     pub fn begin(stage: &'s Stage, fault: &Fault, expiring: &BTreeSet<i64>) -> Option<Self> {
         let (id, history) = (fault.instance?, stage.history());
-        let calls = history.calls.iter().filter(|call| expiring.contains(&call.lease));
+        let calls = history.etcd.calls.iter().filter(|call| expiring.contains(&call.lease));
         let calls = calls.filter(|call| history.instance_of(&call.client) == Some(id));
         let leases = calls.map(|call| call.lease).collect();
-        let instance = &history.instances[id.index()];
         let awaits_successor = fault.kind == Kind::Outside
             || history.needs_failover() && history.leaders(fault.from).contains(&id);
         let is_shared = !history.course.asks_leads && history.leaders(fault.from).len() > 1;
-        let callers = history.processes.iter().filter(|process| process.ended.is_none());
+        let callers = history.etcd.processes.iter().filter(|process| process.ended.is_none());
         let callers: BTreeSet<i32> = callers.filter_map(|process| process.pid).collect();
-        let launch = instance.launch.clone();
+        let launch = stage.callers().launches.get(&id).cloned();
         drop(history);
         let (began, frozen_groups, survivors) = (stage.now(), BTreeSet::new(), BTreeSet::new());
         let mut strike = Self {
@@ -202,7 +201,7 @@ impl<'s> Strike<'s> {
             } else if self.leases.is_empty() {
                 now >= began + AFTER_GOAL
             } else {
-                self.leases.iter().all(|lease| !history.ttls_s.contains_key(lease))
+                self.leases.iter().all(|lease| !history.etcd.ttls_s.contains_key(lease))
             };
             if is_reached {
                 break;
@@ -234,7 +233,7 @@ impl<'s> Strike<'s> {
     /// a lease (if it had any). A new leader alone is not enough, because a lock may change hands
     /// just as the fault begins.
     fn is_replaced(&self, history: &History, now: Ms) -> bool {
-        let has_ended = |lease| !history.ttls_s.contains_key(lease);
+        let has_ended = |lease| !history.etcd.ttls_s.contains_key(lease);
         self.awaits_successor
             && self.has_successor(history, now)
             && (self.has_vacated(history)
@@ -315,7 +314,7 @@ mod tests {
         leading.leads.add(0..1, Answer::Yes, String::new());
         let (live, ended) = (5, 6);
         stage.history().instances = vec![leading; 2];
-        stage.history().ttls_s.insert(live, 10);
+        stage.history().etcd.ttls_s.insert(live, 10);
         stage.history().course.asks_leads = true;
         let instance = Some(InstanceId::FIRST);
         let fault = Fault { instance, ..Fault::sample(Kind::CutOff, None, 0, 1) };

@@ -127,7 +127,10 @@ impl Testbed {
     async fn is_settled(&self) -> bool {
         let followed = join_all(self.links.iter().map(|link| self.followed(link))).await;
         let history = self.stage.history();
-        history.leader.is_some_and(|at| followed.iter().all(|id| *id == Some(history.ids[at])))
+        history
+            .etcd
+            .leader
+            .is_some_and(|at| followed.iter().all(|id| *id == Some(history.etcd.ids[at])))
     }
 
     /// Waits until all members are ready, under one leader.
@@ -155,7 +158,7 @@ impl Testbed {
     async fn leader(&self) -> Result<usize, String> {
         let known = async {
             loop {
-                let leader = self.stage.history().leader;
+                let leader = self.stage.history().etcd.leader;
                 match leader.filter(|leader| self.stage.listening.borrow()[*leader]) {
                     Some(leader) => return leader,
                     None => sleep(POLL_INTERVAL).await,
@@ -174,13 +177,14 @@ impl Testbed {
         let (busiest, watched, pinned) = {
             let history = self.stage.history();
             let mut watches = vec![0; self.stage.size];
-            for watch in history.open_watches.values().filter(|watch| watch.created.is_some()) {
+            for watch in history.etcd.open_watches.values().filter(|watch| watch.created.is_some())
+            {
                 watches[watch.member] += 1;
             }
             let pinned = most(&pinned_calls(&history, self.stage.now()));
             let of_leader =
                 targets::member_of_leader(&history, self.stage.now()).filter(|at| *at < size);
-            (most(&history.requests), most(&watches), of_leader.or(pinned))
+            (most(&history.etcd.requests), most(&watches), of_leader.or(pinned))
         };
         let found = match target {
             "all" => return Ok(None),
@@ -260,7 +264,7 @@ impl Testbed {
             ..Fault::new(history.faults.len(), kind, self.stage.now(), duration)
         };
         history.faults.push(fault.clone());
-        history.requests.fill(0);
+        history.etcd.requests.fill(0);
         // Do not activate a fault that invalidates auth tokens yet: `begin` does so once the tokens
         // are invalid. Otherwise a client that reconnects and logs in could get a token that is
         // about to be invalidated.
@@ -368,7 +372,8 @@ impl Testbed {
             (Kind::TransferLeadership, Some(member), _) => {
                 let is_leader = self.leader().await? == member;
                 let transferee = (member + usize::from(is_leader)) % self.stage.voters;
-                let request = MoveLeaderRequest { target_id: self.stage.history().ids[transferee] };
+                let request =
+                    MoveLeaderRequest { target_id: self.stage.history().etcd.ids[transferee] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
             (Kind::DeleteKey, ..) => self.delete_keys(fault).await?,
@@ -426,14 +431,20 @@ impl Testbed {
     fn expiring_leases(&self, fault: &Fault) -> BTreeSet<i64> {
         let duration_s = ((fault.to - fault.from) / 1000).cast_signed();
         let history = self.stage.history();
-        history.ttls_s.iter().filter(|(_, ttl_s)| **ttl_s < duration_s).map(|(id, _)| *id).collect()
+        history
+            .etcd
+            .ttls_s
+            .iter()
+            .filter(|(_, ttl_s)| **ttl_s < duration_s)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Waits until `leases` have ended.
     async fn await_expiry(&self, leases: &BTreeSet<i64>) {
         // Give the monitor time to see the newest lease.
         sleep(Duration::from_millis(500)).await;
-        while !self.stage.history().leases.is_disjoint(leases) {
+        while !self.stage.history().etcd.leases.is_disjoint(leases) {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -451,17 +462,17 @@ impl Testbed {
             Kind::Compact => self.compact().await,
             Kind::DeleteKey => Ok(self.stage.history().faults[fault.id].note.clone()),
             Kind::LoseReply => {
-                let lost = std::mem::take(&mut self.stage.history().lost_replies);
+                let lost = std::mem::take(&mut self.stage.history().etcd.lost_replies);
                 Ok(format!("replies lost: {}", lost.len()))
             }
             Kind::LoseRequest => {
                 let history = self.stage.history();
-                let lost = history.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
+                let lost = history.etcd.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
                 Ok(format!("requests lost: {lost}"))
             }
             Kind::WithholdKeepAlives => {
                 let history = self.stage.history();
-                let ended = leases.iter().filter(|id| !history.ttls_s.contains_key(id));
+                let ended = leases.iter().filter(|id| !history.etcd.ttls_s.contains_key(id));
                 Ok(format!("leases starved: {}", ended.count()))
             }
             _ => Ok(String::new()),
@@ -505,10 +516,10 @@ impl Testbed {
 /// Counts, per member, the recent calls from clients that have only ever used that member.
 fn pinned_calls(history: &History, now: Ms) -> Vec<u64> {
     let mut clients: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
-    for call in history.calls.iter().filter(|call| call.is_unary()) {
+    for call in history.etcd.calls.iter().filter(|call| call.is_unary()) {
         clients.entry(&call.client).or_default().push(call);
     }
-    let mut counts = vec![0; history.requests.len()];
+    let mut counts = vec![0; history.etcd.requests.len()];
     // Ignore clients with few calls, which may have all gone to one member by chance.
     for calls in clients.values().filter(|calls| calls.len() >= 10) {
         if calls.iter().all(|call| call.member == calls[0].member) {
@@ -538,7 +549,7 @@ mod tests {
             [2, 2],
             RECENT,
         ));
-        let history = History { calls: all.collect(), requests: vec![0; 3], ..History::default() };
+        let history = History::default().with_calls(all).with_requests(vec![0; 3]);
         assert_eq!(pinned_calls(&history, RECENT), [0, 0, 10]);
     }
 }

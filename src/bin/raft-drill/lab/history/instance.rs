@@ -64,8 +64,6 @@ pub enum Roster {
 pub struct Instance {
     /// Each run of the instance, oldest first. Only the last run may still be in progress.
     pub lives: Vec<Life>,
-    /// Identifies the instance's running processes, if the lab has started them.
-    pub launch: Option<Launch>,
     /// When the instance's container last exited by itself.
     pub crashed: Option<Ms>,
     /// Since when the container has kept exiting without any fault, once the lab has given it up.
@@ -83,15 +81,6 @@ pub struct Life {
     /// When the cluster first served a call of the instance after this start.
     pub served: Option<Ms>,
     pub ended: Option<Ms>,
-}
-
-/// Identifies all processes descended from one command started by the lab.
-#[derive(Clone, Debug)]
-pub struct Launch {
-    pub group: i32,
-    /// A random value in the command's environment. It identifies a daemon that has left the
-    /// process group.
-    pub token: String,
 }
 
 impl Instance {

@@ -1,19 +1,25 @@
-//! The history of a run: the cluster's state from the monitor, and the clients' traffic from the
-//! proxy.
+//! What a run has seen, as plain data. An entry is added when its subject begins or ends, and no
+//! later answer erases an earlier one.
 
+pub mod etcd;
 pub mod instance;
 pub mod ledger;
+pub mod log;
+#[cfg(test)]
+mod samples;
 pub mod times;
 pub mod traffic;
 
 use crate::lab::check::finding::Finding;
 use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::etcd::{Etcd, Process};
 use crate::lab::history::instance::{
     Answer, Instance, InstanceId, Life, Ms, Period, Question, Roster,
 };
 use crate::lab::history::ledger::Ledger;
+use crate::lab::history::log::Log;
 use crate::lab::history::times::Times;
-use crate::lab::history::traffic::{Call, Change, Connection, Keys, Watch};
+use crate::lab::history::traffic::{Call, Keys, Watch};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,72 +40,27 @@ const HOLD_MAX: Ms = 500;
 /// The client name given to the lab's own load and to probes. Their calls are not recorded.
 pub const LAB: &str = "the lab";
 
+/// A copy of a history is cheap, because it shares all that grows with the load.
 #[derive(Clone, Default)]
 pub struct History {
     /// The wall-clock time at which the lab started. All `Ms` times are relative to it.
     pub began: Option<SystemTime>,
-    /// All faults, ordered by start time. A fault's id is its index.
-    pub faults: Vec<Fault>,
+    /// When the faults were over or the run was cut short, before any `--verify`. 0 until then.
+    pub end: Ms,
     pub course: Course,
-
-    /// The members' ids. Each is 0 until that member has answered.
-    pub ids: Vec<u64>,
-    /// For each member, when its role changed.
-    pub lanes: Vec<Vec<(Ms, Role)>>,
-    pub elections: Vec<Election>,
-    /// The member that a quorum follows.
-    pub leader: Option<usize>,
-    /// The times in which the leader answered the lab's linearizable reads; disjoint, and in order.
-    pub serving: Vec<Range<Ms>>,
-    /// All changes of keys, in order.
-    pub changes: Vec<Change>,
-    pub leases: BTreeSet<i64>,
-    pub lease_ends: BTreeMap<i64, Ms>,
-
     pub roster: Roster,
     pub instances: Vec<Instance>,
+    /// All faults, ordered by start time. A fault's id is its index.
+    pub faults: Vec<Fault>,
     pub ledger: Ledger,
-
-    /// The number of requests that each member has received since the latest fault began.
-    pub requests: Vec<u64>,
-    pub processes: Vec<Process>,
-    /// For each client, its index in `processes`. A client is one user agent within one process.
-    pub clients: BTreeMap<Arc<str>, usize>,
-    /// The process groups of the currently running probe scripts.
-    pub probes: BTreeSet<i32>,
-    /// For each connection by which a gateway reaches the proxy, its index in `processes`.
-    pub origins: BTreeMap<SocketAddr, usize>,
-    /// The calls in flight, keyed by serial number. `open_watches` uses the same keys.
-    pub open_calls: BTreeMap<u64, Call>,
-    pub open_watches: BTreeMap<u64, Watch>,
-    pub serial: u64,
-    /// The finished calls, ordered by end time.
-    pub calls: Vec<Call>,
-    pub watches: Vec<Watch>,
-    /// The connections that the proxy accepted while no member could serve them, by process.
-    pub turned_away: Vec<(usize, Range<Ms>)>,
-    /// The times in which the proxy kept a new connection waiting for longer than `HOLD_MAX`.
-    pub holds: Vec<Range<Ms>>,
     /// The latest lines of the application's output.
-    pub output: VecDeque<(Ms, Arc<str>)>,
-    /// The TTL of each live lease, as last returned to a client.
-    pub ttls_s: BTreeMap<i64, i64>,
-    /// The prefixes under which clients queue for a lock or an election.
-    pub queues: BTreeSet<Vec<u8>>,
-    /// The keys that clients have ever watched.
-    pub watched: BTreeSet<Keys>,
-    /// The connection and time of each HTTP/2 ping that a client sent during a `silent` fault.
-    pub pings: BTreeSet<(Connection, Ms)>,
-    /// The digests of the writes whose responses the active `lose-reply` fault has dropped.
-    pub lost_replies: BTreeSet<u64>,
-    /// For each fault id, the digests of the writes that the fault dropped before they reached a
-    /// member.
-    pub lost_requests: BTreeMap<usize, BTreeSet<u64>>,
+    pub output: Log<(Ms, Arc<str>)>,
+    /// The times in which the lab itself kept the application waiting for longer than `HOLD_MAX`.
+    pub holds: Vec<Range<Ms>>,
+    pub etcd: Etcd,
     /// Why the history is incomplete, if it is. The run is then inconclusive.
     pub blind_spot: Option<&'static str>,
     pub bytes: usize,
-    /// When the faults were over or the run was cut short, before any `--verify`. 0 until then.
-    pub end: Ms,
 }
 
 /// The options of a run, and the outcome of its command and schedule.
@@ -148,24 +109,6 @@ impl Course {
     }
 }
 
-/// A local process of the application. All callers on one remote host, or in one life of a
-/// container, count as one process.
-#[derive(Clone, Debug, Default)]
-pub struct Process {
-    /// The program's or container's name with the process id, or else the IP address.
-    pub name: String,
-    pub program: String,
-    pub pid: Option<i32>,
-    pub instance: Option<InstanceId>,
-    /// The time of the process's first connection.
-    pub began: Ms,
-    pub ended: Option<Ms>,
-    /// For each member, the open connections.
-    pub connections: Vec<u32>,
-    /// The maximum number of connections at one time.
-    pub connections_peak: u32,
-}
-
 impl History {
     /// Adds `bytes` to the history's size, and returns whether the item still fits under the limit.
     pub fn admits(&mut self, bytes: usize) -> bool {
@@ -176,22 +119,17 @@ impl History {
         self.bytes <= BYTES_MAX
     }
 
-    pub fn next_serial(&mut self) -> u64 {
-        self.serial += 1;
-        self.serial
-    }
-
     /// Adds a process that has just connected, and returns its index.
     pub fn add_process(&mut self, process: Process, now: Ms) -> Option<usize> {
-        let connections = vec![0; self.requests.len()];
+        let connections = vec![0; self.etcd.requests.len()];
         self.admits(2 * size_of::<Process>()).then(|| {
-            self.processes.push(Process { began: now, connections, ..process });
-            self.processes.len() - 1
+            self.etcd.processes.push(Process { began: now, connections, ..process });
+            self.etcd.processes.len() - 1
         })
     }
 
     pub fn process_of(&self, client: &str) -> Option<&Process> {
-        self.clients.get(client).map(|at| &self.processes[*at])
+        self.etcd.clients.get(client).map(|at| &self.etcd.processes[*at])
     }
 
     pub fn instance_of(&self, client: &str) -> Option<InstanceId> {
@@ -289,7 +227,7 @@ impl History {
     /// This is called when the process sends a request. If merely connecting were enough, a health
     /// check would use up an instance number.
     pub fn enrol(&mut self, index: usize, now: Ms) {
-        let Process { pid, instance: claimed, .. } = self.processes[index];
+        let Process { pid, instance: claimed, .. } = self.etcd.processes[index];
         let vacant = self.instances.iter().position(|instance| !instance.is_running());
         let id = match self.roster {
             Roster::Whole | Roster::Started => return,
@@ -304,8 +242,8 @@ impl History {
         if let Some(id) = id.filter(|_| self.roster == Roster::Discovered) {
             self.instances.resize_with(self.instances.len().max(id.index() + 1), Instance::default);
         }
-        self.processes[index].instance = id.filter(|id| id.index() < self.instances.len());
-        if let Some(id) = self.processes[index].instance {
+        self.etcd.processes[index].instance = id.filter(|id| id.index() < self.instances.len());
+        if let Some(id) = self.etcd.processes[index].instance {
             self.instances[id.index()].begin_life(now);
         }
     }
@@ -338,7 +276,8 @@ impl History {
     }
 
     pub fn has_traffic(&self) -> bool {
-        !self.calls.is_empty() || self.open_calls.values().any(|call| *call.client != *LAB)
+        !self.etcd.calls.is_empty()
+            || self.etcd.open_calls.values().any(|call| *call.client != *LAB)
     }
 
     pub fn add_hold(&mut self, time: Range<Ms>) {
@@ -354,12 +293,12 @@ impl History {
             self.end = now;
         }
         let [serving, holds] =
-            [&self.serving, &self.holds].map(|spans| spans.iter().cloned().collect::<Times>());
-        self.serving = serving.without(&holds).spans().collect();
-        for call in std::mem::take(&mut self.open_calls).into_values() {
+            [&self.etcd.serving, &self.holds].map(|spans| spans.iter().cloned().collect::<Times>());
+        self.etcd.serving = serving.without(&holds).spans().collect();
+        for call in std::mem::take(&mut self.etcd.open_calls).into_values() {
             self.add_call(Call { ended: now, ..call });
         }
-        for watch in std::mem::take(&mut self.open_watches).into_values() {
+        for watch in std::mem::take(&mut self.etcd.open_watches).into_values() {
             self.add_watch(Watch { ended: now, ..watch });
         }
     }
@@ -377,7 +316,7 @@ impl History {
     /// such a connection after an error.
     pub fn note_mismatch(&mut self, why: &'static str) {
         let note = format!("Warning: {why}.");
-        if self.calls.is_empty() {
+        if self.etcd.calls.is_empty() {
             self.go_blind(why);
         } else if !self.course.notes.contains(&note) {
             self.course.notes.push(note);
@@ -393,44 +332,21 @@ impl History {
             if let Some(life) = id.and_then(|id| self.instances[id.index()].lives.last_mut()) {
                 life.served.get_or_insert(call.ended);
             }
-            self.calls.push(call);
+            self.etcd.calls.push(call);
         }
     }
 
     pub fn add_watch(&mut self, watch: Watch) {
         if *watch.client != *LAB && self.admits(size_of::<Watch>() + watch.keys.bytes()) {
-            self.watches.push(watch);
+            self.etcd.watches.push(watch);
         }
     }
-
-    /// Each role that `member` has had until `now`, with the time span of that role.
-    pub fn periods(&self, member: usize, now: Ms) -> impl Iterator<Item = (Role, Range<Ms>)> {
-        let lane = &self.lanes[member];
-        let ends = lane.iter().skip(1).map(|(at, _)| *at).chain([now]);
-        lane.iter().zip(ends).map(|((from, role), to)| (*role, *from..to))
-    }
-}
-
-/// A member's state, named as in the console.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    Leader,
-    Follower,
-    Leaderless,
-    Unreachable,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub struct Election {
-    pub at_ms: Ms,
-    pub leader: String,
-    pub term: u64,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lab::history::etcd::Process;
 
     #[test]
     fn lab_assigns_a_free_instance_number_to_a_client_that_declares_none() {
@@ -441,9 +357,15 @@ mod tests {
                 [(Some(7), Some("2")), (Some(8), None), (None, None), (Some(9), Some("5"))];
             clients.map(|(pid, named)| {
                 let instance = named.and_then(InstanceId::parse);
-                history.processes.push(Process { pid, instance, ..Process::default() });
-                history.enrol(history.processes.len() - 1, 0);
-                history.processes.last().unwrap().instance.map_or("-".into(), InstanceId::number)
+                history.etcd.processes.push(Process { pid, instance, ..Process::default() });
+                history.enrol(history.etcd.processes.len() - 1, 0);
+                history
+                    .etcd
+                    .processes
+                    .last()
+                    .unwrap()
+                    .instance
+                    .map_or("-".into(), InstanceId::number)
             })
         };
         assert_eq!(numbers(Roster::Discovered, 0), ["2", "1", "3", "5"]);
@@ -494,19 +416,19 @@ mod tests {
 
     #[test]
     fn cluster_counts_as_unavailable_while_the_proxy_holds_a_connection_for_long() {
-        let mut history = History { serving: vec![0..4000, 5000..9000], ..History::default() };
+        let mut history = History::default().with_serving(vec![0..4000, 5000..9000]);
         history.add_hold(1000..1500);
         history.add_hold(6000..8800);
         history.close(9000);
-        assert_eq!(history.serving, [0..4000, 5000..6000, 8800..9000]);
+        assert_eq!(history.etcd.serving, [0..4000, 5000..6000, 8800..9000]);
     }
 
     #[test]
     fn lab_stops_recording_calls_when_its_recording_reaches_the_memory_limit() {
         let mut history = History { bytes: BYTES_MAX - 1000, ..History::default() };
         history.add_call(Call::default());
-        assert_eq!((history.calls.len(), history.blind_spot), (1, None));
+        assert_eq!((history.etcd.calls.len(), history.blind_spot), (1, None));
         history.add_call(Call { key: vec![0; 1000], ..Call::default() });
-        assert_eq!((history.calls.len(), history.blind_spot), (1, Some(TOO_MUCH)));
+        assert_eq!((history.etcd.calls.len(), history.blind_spot), (1, Some(TOO_MUCH)));
     }
 }

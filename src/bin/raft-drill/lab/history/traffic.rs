@@ -1,6 +1,7 @@
 //! The calls and watches of clients, and the changes of keys, as the lab records them.
 
 use super::instance::Ms;
+use super::log::Log;
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Default)]
@@ -189,7 +190,7 @@ pub struct Watch {
     pub ended: Ms,
     pub ending: Ending,
     /// The revision and delivery time of each event passed to the client, in order.
-    pub delivered: Vec<(i64, Ms)>,
+    pub delivered: Log<(i64, Ms)>,
 }
 
 impl Watch {

@@ -2,8 +2,8 @@
 
 use super::compose::exec::{Entrance, docker_error};
 use super::procfs;
-use super::procfs::TOKEN_VARIABLE;
-use crate::lab::history::instance::{InstanceId, Launch, NUMBER_VARIABLE};
+use super::procfs::{Launch, TOKEN_VARIABLE};
+use crate::lab::history::instance::{InstanceId, NUMBER_VARIABLE};
 use crate::lab::history::ledger::{Number, WRITE_VARIABLE};
 use crate::lab::run::stage::{Stage, printable};
 use crate::shared::launch::Process;
@@ -70,9 +70,8 @@ impl Launcher {
         let mut application = self.spawn(&mut command)?;
         if let Some(id) = instance {
             let launch = Launch { group: application.group(), token };
-            let recorded = &mut self.stage.history().instances[id.index()];
-            recorded.begin_life(self.stage.now());
-            recorded.launch = Some(launch.clone());
+            self.stage.history().instances[id.index()].begin_life(self.stage.now());
+            self.stage.callers().launches.insert(id, launch.clone());
             application.role = Role::Instance(id, launch);
         }
         let label = instance.map_or_default(|id| format!("{id}: "));
@@ -156,7 +155,7 @@ impl Launcher {
         let mut shell = self.spawn(&mut command)?;
         // The command owns this process's ends of the pipes, which would keep them open.
         drop(command);
-        self.stage.history().probes.insert(shell.group());
+        self.stage.callers().probes.insert(shell.group());
         shell.role = Role::Probe;
         shell.exited().await;
         shell.end().await.ok_or_else(|| "could not get the script's exit status".to_owned())
@@ -264,9 +263,9 @@ impl Application {
         match std::mem::replace(&mut self.role, Role::Other) {
             Role::Instance(id, launch) => {
                 procfs::kill_descendants(&launch);
-                self.stage.history().instances[id.index()].launch = None;
+                self.stage.callers().launches.remove(&id);
             }
-            Role::Probe => drop(self.stage.history().probes.remove(&self.group())),
+            Role::Probe => drop(self.stage.callers().probes.remove(&self.group())),
             Role::Other => {}
         }
     }

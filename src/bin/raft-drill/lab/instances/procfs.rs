@@ -1,6 +1,5 @@
 //! Reads process information from `/proc`. Finds no processes on systems other than Linux.
 
-use crate::lab::history::instance::Launch;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,6 +8,15 @@ use std::fs;
 pub const TOKEN_VARIABLE: &str = "LAB_INSTANCE_TOKEN";
 /// The maximum number of ancestors to visit. Reused process ids could otherwise cause a cycle.
 const GENERATIONS_MAX: usize = 64;
+
+/// Identifies all processes descended from one command started by the lab.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    pub group: i32,
+    /// A random value in the command's environment. It identifies a daemon that has left the
+    /// process group.
+    pub token: String,
+}
 
 #[derive(Clone)]
 pub struct Status {

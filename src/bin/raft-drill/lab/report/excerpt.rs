@@ -121,13 +121,14 @@ fn of_instances(history: &History, at: Ms) -> Vec<Line> {
     }
     answers.extend(of_writes(history, at));
     let leased: BTreeSet<_> = history
+        .etcd
         .changes
         .iter()
         .filter(|change| change.lease != 0)
         .map(|change| &change.key)
         .collect();
     let changes =
-        history.changes.iter().filter(|change| leased.contains(&change.key)).map(|change| {
+        history.etcd.changes.iter().filter(|change| leased.contains(&change.key)).map(|change| {
             let how = if change.is_delete {
                 "is gone".into()
             } else {
@@ -138,7 +139,7 @@ fn of_instances(history: &History, at: Ms) -> Vec<Line> {
     let is_failure = |call: &&Call| {
         call.ending != Ending::Answered || call.method == Method::KeepAlive && call.ttl_s <= 0
     };
-    let failures = history.calls.iter().filter(is_failure).map(|call| {
+    let failures = history.etcd.calls.iter().filter(is_failure).map(|call| {
         let (sent, text) = of_call(call, history.end);
         let id = history.instance_of(&call.client);
         (sent, format!("{}: {text}", id.map_or(call.client.to_string(), |id| id.to_string())))
@@ -158,9 +159,9 @@ fn of_client(history: &History, finding: &Finding) -> Vec<Line> {
         (Some(Method::KeepAlive), _) => call.lease != 0 || call.key == finding.key,
         _ => true,
     };
-    let calls = history.calls.iter().filter(|call| is_near(call.sent) && is_own(&call.client));
+    let calls = history.etcd.calls.iter().filter(|call| is_near(call.sent) && is_own(&call.client));
     let calls = calls.filter(|call| concerns(call)).map(|call| of_call(call, history.end));
-    let watches = history.watches.iter().filter(|watch| match finding.method {
+    let watches = history.etcd.watches.iter().filter(|watch| match finding.method {
         _ if !is_own(&watch.client) || !is_near(watch.requested) && !is_near(watch.ended) => false,
         Some(Method::Watch) => watch.keys.key == finding.key,
         method => method != Some(Method::KeepAlive),

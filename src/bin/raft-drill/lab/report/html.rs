@@ -4,7 +4,7 @@ use super::{Report, escaped};
 use crate::lab::check::probes;
 use crate::lab::check::probes::{Mark, State};
 use crate::lab::check::verdict::Outcome;
-use crate::lab::history::Role;
+use crate::lab::history::etcd::Role;
 use crate::lab::history::instance::Ms;
 use crate::shared::cluster::processes::member_name;
 use crate::shared::html::{PAGE, STYLE};
@@ -137,7 +137,7 @@ impl Report<'_> {
         let member = |at: usize| {
             (
                 member_name(at),
-                history.periods(at, end).map(|(role, time)| (role.into(), time)).collect(),
+                history.etcd.periods(at, end).map(|(role, time)| (role.into(), time)).collect(),
             )
         };
         let instance = |lane: probes::Lane| {
@@ -145,7 +145,7 @@ impl Report<'_> {
             let marks = probes::marks(history, lane.id, 0).into_iter();
             (lane.name, periods.chain(marks.map(|(mark, time)| (mark.into(), time))).collect())
         };
-        let members: Vec<Lane> = (0..history.lanes.len()).map(member).collect();
+        let members: Vec<Lane> = (0..history.etcd.lanes.len()).map(member).collect();
         let instances: Vec<Lane> = probes::lanes(history, end).into_iter().map(instance).collect();
 
         write!(out, "<h2>Timeline</h2>\n<figure class=\"timeline\"><div class=\"faults\">")?;

@@ -16,8 +16,9 @@ use crate::lab::check::verdict::{Outcome, Verdict};
 use crate::lab::check::wording::{quoted, seconds};
 use crate::lab::etcd::rules::{Recovery, fault_at};
 use crate::lab::faults::Fault;
+use crate::lab::history::History;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::Ms;
-use crate::lab::history::{History, Process};
 use crate::lab::report::secrets::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use serde_json::{Value, json};
@@ -244,7 +245,9 @@ impl<'r> Report<'r> {
         }
         let is_unnamed =
             |process: &Process| process.pid.is_none() && process.name.starts_with("127.");
-        if !self.history.processes.is_empty() && self.history.processes.iter().all(is_unnamed) {
+        if !self.history.etcd.processes.is_empty()
+            && self.history.etcd.processes.iter().all(is_unnamed)
+        {
             lines.push("The lab could not tell the processes of this host apart.".to_owned());
         }
         lines.extend(course.notes.iter().cloned());
@@ -408,9 +411,9 @@ mod tests {
     fn html_and_junit_reports_show_the_calls_and_output_around_a_finding() {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
-        let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
-        let mut history = History { calls, ..history(Kind::Reset) };
-        history.output = [(10_260, "<b> pass<&>word".into()), (50_000, "later".into())].into();
+        let calls = (0..10).map(|s| read(s * 1000)).chain([failed]);
+        let mut history = history(Kind::Reset).with_calls(calls);
+        *history.output.edit() = vec![(10_260, "<b> pass<&>word".into()), (50_000, "later".into())];
         secrets::add("pass<&>word");
         let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {

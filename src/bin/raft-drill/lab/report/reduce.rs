@@ -197,7 +197,7 @@ mod tests {
         history.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);
         history.faults[2].id = 2;
         let failed = call(Method::Put, 10_250, 10_251, Ending::Failed);
-        history.calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
+        history.etcd.calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
         let verdict = decide(&history, &Standard::default());
         let words = "drill run --scenario all --reduce --seed=2 -- sh --scenario a;b".split(' ');
         let words: Vec<String> = words.map(str::to_owned).collect();

@@ -185,6 +185,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
     let (now, history) = (stage.now(), stage.history());
     let member = |(at, endpoint): (usize, &String)| {
         let periods: Vec<Value> = history
+            .etcd
             .periods(at, now)
             .map(|(role, time)| json!({"role": role, "from_ms": time.start, "to_ms": time.end}))
             .collect();
@@ -203,9 +204,9 @@ async fn state(State(site): State<Site>) -> Json<Value> {
         "awaited": warm_up::awaited(&history, now).map(|awaited| awaited.describe(&history)),
         "instances": lanes.iter().map(|lane| lane_json(&history, lane, now)).collect::<Vec<_>>(),
         "system": site.testbed.system(),
-        "leader": history.leader.map(member_name),
+        "leader": history.etcd.leader.map(member_name),
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
-        "elections": latest(&history.elections),
+        "elections": latest(&history.etcd.elections),
         "faults": latest(&history.faults).iter().map(Fault::json).collect::<Vec<_>>(),
         "kinds": kinds.iter().map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),

@@ -3,9 +3,13 @@
 use crate::lab::faults;
 use crate::lab::faults::{Fault, Hop, Kind};
 use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
+use crate::lab::history::etcd::Etcd;
+use crate::lab::history::instance::{InstanceId, Ms};
+use crate::lab::instances::procfs::Launch;
 use crate::lab::report::secrets;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
@@ -33,18 +37,26 @@ pub struct Stage {
     /// Whether the proxy accepts connections for each member.
     pub listening: watch::Sender<Vec<bool>>,
     history: Mutex<History>,
+    callers: Mutex<Callers>,
+}
+
+/// What tells the proxy who has opened a connection.
+#[derive(Default)]
+pub struct Callers {
+    /// The processes of each running instance that the lab has started as a command.
+    pub launches: BTreeMap<InstanceId, Launch>,
+    /// The process groups of the running probe scripts.
+    pub probes: BTreeSet<i32>,
+    /// For each connection by which a gateway reaches the proxy, its index in `Etcd::processes`.
+    pub origins: BTreeMap<SocketAddr, usize>,
 }
 
 impl Stage {
     pub fn new(voters: usize, replicas: usize, is_scheduled: bool) -> Self {
         let size = voters + replicas;
-        let history = History {
-            began: Some(SystemTime::now()),
-            ids: vec![0; size],
-            lanes: vec![Vec::new(); size],
-            requests: vec![0; size],
-            ..History::default()
-        };
+        let (ids, lanes, requests) = (vec![0; size], vec![Vec::new(); size], vec![0; size]);
+        let etcd = Etcd { ids, lanes, requests, ..Etcd::default() };
+        let history = History { began: Some(SystemTime::now()), etcd, ..History::default() };
         Self {
             began: Instant::now(),
             size,
@@ -54,6 +66,7 @@ impl Stage {
             active: watch::Sender::new(Vec::new()),
             listening: watch::Sender::new(vec![false; size]),
             history: Mutex::new(history),
+            callers: Mutex::default(),
         }
     }
 
@@ -63,6 +76,10 @@ impl Stage {
 
     pub fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().expect("nothing panics with this lock")
+    }
+
+    pub fn callers(&self) -> MutexGuard<'_, Callers> {
+        self.callers.lock().expect("nothing panics with this lock")
     }
 
     pub fn is_active(&self, kind: Kind, member: usize) -> bool {
@@ -78,13 +95,14 @@ impl Stage {
     pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
         let cuts_off = |fault: &Fault| {
             fault.kind.cuts_off()
-                && process.is_some_and(|at| self.history().processes[at].instance == fault.instance)
+                && process
+                    .is_some_and(|at| self.history().etcd.processes[at].instance == fault.instance)
         };
         faults::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
     }
 
-    /// Applies `judge` to a copy of the history, as if the run ended now. Runs on a blocking thread,
-    /// so that the proxy is not delayed.
+    /// Applies `judge` to the history so far, as if the run ended now. The judge runs on a thread
+    /// of its own and holds no lock, so that neither the proxy nor a probe waits for it.
     pub async fn review<T: Send + 'static>(
         &self,
         judge: impl FnOnce(&History) -> T + Send + 'static,
@@ -111,10 +129,8 @@ impl Stage {
                 let text = secrets::redact(&String::from_utf8_lossy(&line));
                 let shown = label.clone() + &printable(&text);
                 let mut history = stage.history();
-                if history.output.len() == LINES_MAX {
-                    history.output.pop_front();
-                }
-                history.output.push_back((stage.now(), shown.into()));
+                history.output.keep_latest(LINES_MAX);
+                history.output.push((stage.now(), shown.into()));
                 drop(history);
                 if let Some(echo) = &mut echo {
                     echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();

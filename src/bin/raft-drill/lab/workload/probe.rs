@@ -272,7 +272,7 @@ mod tests {
                 "{script}"
             );
         }
-        assert!(launcher.stage.history().probes.is_empty());
+        assert!(launcher.stage.callers().probes.is_empty());
     }
 
     #[tokio::test]

@@ -19,10 +19,10 @@ const DATA_LEASE_MAX: Ms = 120_000;
 pub fn allowance(history: &History, limit: Ms) -> Ms {
     let holds =
         |method: Method| matches!(method, Method::KeepAlive | Method::Txn) || method.queues();
-    let calls = history.calls.iter().chain(history.open_calls.values());
+    let calls = history.etcd.calls.iter().chain(history.etcd.open_calls.values());
     let held: BTreeSet<i64> =
         calls.filter(|call| holds(call.method)).map(|call| call.lease).collect();
-    let ttls = history.calls.iter().filter_map(|call| {
+    let ttls = history.etcd.calls.iter().filter_map(|call| {
         let ttl = Ms::try_from(call.ttl_s).ok()?.saturating_mul(1000);
         (ttl <= DATA_LEASE_MAX || held.contains(&call.lease)).then_some(ttl)
     });
@@ -47,7 +47,7 @@ mod tests {
                 let call = Call { lease: ttl_s, method, ..Call::default() };
                 [Call { ttl_s, method: Method::Grant, ..call.clone() }, call]
             });
-            let history = History { calls: calls.collect(), ..History::default() };
+            let history = History::default().with_calls(calls);
             assert_eq!(allowance(&history, 11_000), expected, "{name}");
         }
     }

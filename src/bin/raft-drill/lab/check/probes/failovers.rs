@@ -106,7 +106,7 @@ impl Inquiry<'_, '_> {
         let holder = |tenure: &Tenure| history.instance_of(&tenure.lease.renewed.client);
         let is_contested = |tenure: &Tenure| {
             let mut calls =
-                history.calls.iter().filter(|call| call.key == tenure.leased_key.put.key);
+                history.etcd.calls.iter().filter(|call| call.key == tenure.leased_key.put.key);
             tenure.leased_key.is_queued
                 || calls.any(|call| history.instance_of(&call.client) != holder(tenure))
         };

@@ -161,8 +161,11 @@ impl Inquiry<'_, '_> {
     fn silent_instances(&self, time: &Range<Ms>) -> impl Iterator<Item = String> {
         let history = self.case.history;
         history.numbered().filter_map(move |(id, _)| {
-            let calls =
-                history.calls.iter().filter(|call| history.instance_of(&call.client) == Some(id));
+            let calls = history
+                .etcd
+                .calls
+                .iter()
+                .filter(|call| history.instance_of(&call.client) == Some(id));
             let last = calls.map(|call| call.sent).filter(|sent| *sent < time.end).max()?;
             let is_silent = last < time.start
                 && self.conducts[id.index()].able.within(time).length() > self.case.limit;

@@ -2,7 +2,7 @@
 
 use super::{BACKOFF, Route, relay};
 use crate::lab::faults::Kind;
-use crate::lab::history::Role;
+use crate::lab::history::etcd::Role;
 use crate::lab::run::stage::Stage;
 use crate::shared::cluster::port::Port;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub async fn serve(port: Port, routes: Vec<Route>, stage: Arc<Stage>) {
 }
 
 fn is_healthy(stage: &Stage, member: usize) -> bool {
-    let role = stage.history().lanes[member].last().map(|(_, role)| *role);
+    let role = stage.history().etcd.lanes[member].last().map(|(_, role)| *role);
     matches!(role, Some(Role::Leader | Role::Follower))
         && stage.listening.borrow()[member]
         && !stage.is_active(Kind::Silent, member)

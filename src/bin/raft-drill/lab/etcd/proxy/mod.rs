@@ -129,7 +129,7 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     let member = TcpStream::connect(route.target).await.inspect_err(|_| {
         let mut history = stage.history();
         if let Some(process) = process.filter(|_| history.admits(4 * size_of::<usize>())) {
-            history.turned_away.push((process, accepted..stage.now()));
+            history.etcd.turned_away.push((process, accepted..stage.now()));
         }
     })?;
     member.set_nodelay(true)?;

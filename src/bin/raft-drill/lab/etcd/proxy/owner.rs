@@ -1,11 +1,12 @@
 //! Finds the process and the instance at the other end of a connection. The process can be
 //! identified only on Linux.
 
-use crate::lab::history::instance::{InstanceId, Launch, NUMBER_VARIABLE, Roster};
-use crate::lab::history::{History, Process};
+use crate::lab::history::etcd::Process;
+use crate::lab::history::instance::{InstanceId, NUMBER_VARIABLE, Roster};
 use crate::lab::instances::procfs;
-use crate::lab::instances::procfs::Status;
+use crate::lab::instances::procfs::{Launch, Status};
 use crate::lab::run::stage::Stage;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fs;
 use std::iter::once_with;
@@ -22,7 +23,7 @@ struct Candidates {
     has_found_any: bool,
     probes: BTreeSet<i32>,
     roster: Roster,
-    launches: Vec<(InstanceId, Launch)>,
+    launches: BTreeMap<InstanceId, Launch>,
 }
 
 enum Owner {
@@ -33,16 +34,15 @@ enum Owner {
 }
 
 impl Candidates {
-    fn new(history: &History) -> Self {
-        let running = history.processes.iter().rev().filter(|process| process.ended.is_none());
-        let launches =
-            history.numbered().filter_map(|(id, instance)| Some((id, instance.launch.clone()?)));
+    fn new(stage: &Stage) -> Self {
+        let (history, callers) = (stage.history(), stage.callers());
+        let running = history.etcd.processes.iter().rev().filter(|process| process.ended.is_none());
         Self {
             known: running.filter_map(|process| process.pid).collect(),
-            has_found_any: history.processes.iter().any(|process| process.pid.is_some()),
-            probes: history.probes.clone(),
+            has_found_any: history.etcd.processes.iter().any(|process| process.pid.is_some()),
+            probes: callers.probes.clone(),
             roster: history.roster,
-            launches: launches.collect(),
+            launches: callers.launches.clone(),
         }
     }
 
@@ -66,7 +66,7 @@ impl Candidates {
                 .launches
                 .iter()
                 .find(|(_, launch)| found.descends_from(launch))
-                .map(|entry| entry.0),
+                .map(|(id, _)| *id),
             Roster::Declared | Roster::Discovered => found
                 .with_ancestors()
                 .find_map(|ancestor| InstanceId::parse(&ancestor.variable(NUMBER_VARIABLE)?)),
@@ -75,15 +75,15 @@ impl Candidates {
     }
 }
 
-/// The index in `History::processes` of the process that connected from `peer` to `local`. `None`
+/// The index in `Etcd::processes` of the process that connected from `peer` to `local`. `None`
 /// for the lab itself, a probe, or a caller that has already disconnected.
 pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
-    if let Some(process) = stage.history().origins.get(&peer) {
+    if let Some(process) = stage.callers().origins.get(&peer) {
         return Some(*process);
     }
     let found = if peer.ip().is_loopback() || peer.ip() == local.ip() {
-        let candidates = Candidates::new(&stage.history());
+        let candidates = Candidates::new(stage);
         tokio::task::spawn_blocking(move || candidates.search(peer, local)).await.ok().flatten()
     } else {
         None
@@ -99,12 +99,17 @@ pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opti
     let is_same = |process: &Process| {
         process.ended.is_none() && process.pid == pid && (pid.is_some() || process.name == name)
     };
-    if pid.is_none() && !stage.history().processes.iter().any(is_same) {
+    if pid.is_none() && !stage.history().etcd.processes.iter().any(is_same) {
         instance = instance_at(&stage.hosts, peer.ip()).await;
     }
     let mut history = stage.history();
     let fresh = Process { name: name.clone(), program, pid, instance, ..Process::default() };
-    history.processes.iter().rposition(is_same).or_else(|| history.add_process(fresh, stage.now()))
+    history
+        .etcd
+        .processes
+        .iter()
+        .rposition(is_same)
+        .or_else(|| history.add_process(fresh, stage.now()))
 }
 
 /// The instance whose host has the address `ip`. The names are resolved concurrently, because the
@@ -241,8 +246,8 @@ mod tests {
         assert_eq!(process(&stage, lab_stream.local_addr().unwrap(), local).await, None);
         assert_eq!(process(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
         let pid = children[1].pid().as_raw_pid();
-        assert_eq!(stage.history().processes[1].pid, Some(pid));
-        assert_eq!(stage.history().processes[2].name, "192.0.2.7");
+        assert_eq!(stage.history().etcd.processes[1].pid, Some(pid));
+        assert_eq!(stage.history().etcd.processes[2].name, "192.0.2.7");
         assert!(procfs::runs(pid));
         drop(children);
         assert!(!procfs::runs(pid));

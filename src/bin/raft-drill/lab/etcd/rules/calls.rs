@@ -28,12 +28,12 @@ pub enum Recovery {
 }
 
 /// One client's calls, ordered by send time, and the times at which calls succeeded.
-struct History<'c, 'r> {
+struct Attempts<'c, 'r> {
     calls: &'c [&'r Call],
     successes: Vec<Ms>,
 }
 
-impl<'c, 'r> History<'c, 'r> {
+impl<'c, 'r> Attempts<'c, 'r> {
     fn new(calls: &'c [&'r Call]) -> Self {
         let served = calls.iter().filter(|call| call.is_served());
         let mut successes: Vec<Ms> = served.map(|call| call.ended).collect();
@@ -53,13 +53,13 @@ impl<'c, 'r> History<'c, 'r> {
 impl<'r> Case<'r> {
     /// For each fault, each client's longest wait for a successful call.
     pub fn waits(&self) -> Vec<Vec<(Recovery, Arc<str>)>> {
-        let histories: Vec<History> =
-            self.calls.values().map(|calls| History::new(calls)).collect();
-        let recovery = |history: &History, window: &Range<Ms>, call: &Call| {
+        let all_attempts: Vec<Attempts> =
+            self.calls.values().map(|calls| Attempts::new(calls)).collect();
+        let recovery = |attempts: &Attempts, window: &Range<Ms>, call: &Call| {
             let from = call.sent.max(window.start);
             // If a call lasts into the next fault, attribute the rest of its wait to that fault.
             let end = if call.ended > window.end { window.end } else { Ms::MAX };
-            match history.next_success(from) {
+            match attempts.next_success(from) {
                 Some(success) => Some(Recovery::After(self.served.during(from..success.min(end)))),
                 None => {
                     (self.chance_since(&call.client, from) > self.limit).then_some(Recovery::Never)
@@ -67,15 +67,16 @@ impl<'r> Case<'r> {
             }
         };
         let waits = |fault: &'r Fault, window: Range<Ms>| {
-            let waits = histories.iter().filter_map(|history| {
+            let waits = all_attempts.iter().filter_map(|attempts| {
                 // Ignore the entry for a broken keep-alive stream: the next keep-alive is not due
                 // yet, so the client is not waiting.
                 let is_break =
                     |call: &&Call| call.method == Method::KeepAlive && call.sent == call.ended;
-                let calls =
-                    history.during(&window).filter(|call| !is_break(call) && !call.method.queues());
-                let longest = calls.filter_map(|call| recovery(history, &window, call)).max()?;
-                Some((longest, history.calls[0].client.clone()))
+                let calls = attempts
+                    .during(&window)
+                    .filter(|call| !is_break(call) && !call.method.queues());
+                let longest = calls.filter_map(|call| recovery(attempts, &window, call)).max()?;
+                Some((longest, attempts.calls[0].client.clone()))
             });
             waits.chain(self.silent_waits(fault)).collect()
         };
@@ -85,10 +86,10 @@ impl<'r> Case<'r> {
     /// Checks unary calls for `stalled` and `never-recovered`. Keep-alives and watches may wait
     /// longer without harm, and have their own rules.
     pub fn judge_calls(&self, judgement: &mut Judgement) {
-        let logins = self.history.calls.iter().filter(|call| is_login(call));
+        let logins = self.history.etcd.calls.iter().filter(|call| is_login(call));
         let logins: BTreeMap<_, _> = logins.map(|call| (&call.client, call.ended)).collect();
         for calls in self.calls.values() {
-            let history = History::new(calls);
+            let attempts = Attempts::new(calls);
             let mut unary: Vec<&Call> =
                 calls.iter().copied().filter(|call| call.is_unary()).collect();
             for call in unary.iter().filter(|call| call.ended >= self.first_fault()) {
@@ -101,19 +102,19 @@ impl<'r> Case<'r> {
             let last_login = logins.get(&calls[0].client).copied().unwrap_or_default();
             unary.retain(|call| call.method != Method::Authenticate || call.sent > last_login);
             let stalls =
-                self.windows().filter_map(|(fault, time)| self.stall(&history, fault, &time));
-            judgement.findings.extend(stalls.chain(self.never_recovered(&unary, &history)));
+                self.windows().filter_map(|(fault, time)| self.stall(&attempts, fault, &time));
+            judgement.findings.extend(stalls.chain(self.never_recovered(&unary, &attempts)));
         }
     }
 
     /// `stalled`: a client waits or retries without success for longer than the recovery timeout.
-    fn stall(&self, history: &History, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
+    fn stall(&self, attempts: &Attempts, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
         // After an outage or a cut-off, use the clock that excludes the client's backoff.
         let clock = if backoff_end(fault).is_some() { &self.fair } else { &self.served };
         let is_bad = |call: &&Call| !call.is_served() || call.ended - call.sent > SLOW;
         let bad: Vec<&Call> =
-            history.during(window).filter(|call| call.is_unary()).filter(is_bad).collect();
-        let success_after = |call: &Call| history.next_success(call.sent.max(window.start));
+            attempts.during(window).filter(|call| call.is_unary()).filter(is_bad).collect();
+        let success_after = |call: &Call| attempts.next_success(call.sent.max(window.start));
         let length = |effort: &[&Call]| {
             let last = effort.iter().map(|call| call.ended).max().unwrap_or_default();
             // Count the backoff after the last attempt too, estimated from the earlier pauses.
@@ -136,11 +137,11 @@ impl<'r> Case<'r> {
 
     /// Whether the client has watched a key in a lock's queue since `call`, as a waiter does.
     fn is_queued_since(&self, call: &Call) -> bool {
-        self.history.watches.iter().any(|watch| {
+        self.history.etcd.watches.iter().any(|watch| {
             watch.client == call.client
                 && watch.requested >= call.sent
                 && watch.keys.end.is_empty()
-                && self.history.queues.contains(directory(&watch.keys.key))
+                && self.history.etcd.queues.contains(directory(&watch.keys.key))
         })
     }
 
@@ -156,7 +157,7 @@ impl<'r> Case<'r> {
 
     /// `never-recovered`: a busy client meets a fault, and none of its `unary` calls succeeds
     /// again.
-    fn never_recovered(&self, unary: &[&Call], history: &History) -> Option<Finding> {
+    fn never_recovered(&self, unary: &[&Call], attempts: &Attempts) -> Option<Finding> {
         let end = unary.iter().rposition(|call| call.is_served())?;
         let (last, later) = (unary[end], &unary[end + 1..]);
         let served = unary[..=end].iter().rev().filter(|call| call.is_served());
@@ -177,7 +178,7 @@ impl<'r> Case<'r> {
         }
         // A client whose keep-alives or watches still succeed is reported only if it used to call
         // at regular intervals. Otherwise it may call only on demand, or now be waiting for a lock.
-        let lives = history.next_success(last.ended + self.limit).is_some();
+        let lives = attempts.next_success(last.ended + self.limit).is_some();
         let beats = pauses.iter().filter(|gap| (pause / 2..=pause * 2).contains(gap)).count();
         let has_rhythm = pause <= RHYTHM_MAX && beats * 3 >= pauses.len() * 2;
         let is_like = |call: &&&Call| {

@@ -14,7 +14,7 @@ impl Clock {
     /// Creates a clock that runs while the cluster is available, except during `pauses` and after
     /// the end of the run.
     pub fn new(history: &History, pauses: impl IntoIterator<Item = Range<Ms>>) -> Self {
-        let mut times = history.serving.clone();
+        let mut times = history.etcd.serving.clone();
         for pause in pauses.into_iter().chain(std::iter::once(history.end..Ms::MAX)) {
             let cut = |time: Range<Ms>| {
                 [time.start..time.end.min(pause.start), time.start.max(pause.end)..time.end]

@@ -47,7 +47,7 @@ pub fn changes_by_keys<'r>(
         index.entry(keys);
         changes.insert(keys, Vec::new());
     }
-    for change in history.changes.iter().take_while(|_| !index.stems.is_empty()) {
+    for change in history.etcd.changes.iter().take_while(|_| !index.stems.is_empty()) {
         for (keys, ()) in index.containing(&change.key) {
             changes.entry(keys).or_default().push(change);
         }
@@ -103,9 +103,9 @@ impl<'r> Knowledge<'r> {
                 this.anyone.entry(keys).add_read(call.sent, call.revision);
             }
         }
-        for watch in &case.history.watches {
+        for watch in case.history.etcd.watches.iter() {
             let observed = this.clients.entry(&watch.client).or_default().entry(&watch.keys);
-            for (revision, at) in &watch.delivered {
+            for (revision, at) in watch.delivered.iter() {
                 let first = observed.events.entry(*revision).or_insert(*at);
                 *first = (*first).min(*at);
             }

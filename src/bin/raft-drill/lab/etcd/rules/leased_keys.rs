@@ -70,7 +70,7 @@ impl<'r> LeasedKeys<'r> {
         let leases = by_lease.into_iter().filter_map(|(id, calls)| Some((id, lease(case, calls)?)));
         let leases: BTreeMap<i64, Lease> = leases.collect();
         let (mut all, mut held) = (Vec::<LeasedKey>::new(), BTreeMap::<&[u8], usize>::new());
-        for change in &case.history.changes {
+        for change in case.history.etcd.changes.iter() {
             if let Some(&index) = held.get(&change.key[..]) {
                 let leased_key = &mut all[index];
                 if leased_key.put.lease == change.lease && !change.is_delete {
@@ -119,7 +119,7 @@ fn lease<'r>(case: &Case<'r>, mut calls: Vec<&'r Call>) -> Option<Lease<'r>> {
     let lapse = renewed.sent.saturating_add(lease.ttl()).saturating_sub(NOTICED_WITHIN);
     let is_given_up =
         lease.calls.iter().any(|call| call.method == Method::Revoke && call.sent < lapse);
-    let end = case.history.lease_ends.get(&renewed.lease).copied();
+    let end = case.history.etcd.lease_ends.get(&renewed.lease).copied();
     lease.expiry = end.filter(|at| *at < case.history.end && !is_given_up);
     Some(lease)
 }

@@ -79,7 +79,7 @@ impl Case<'_> {
             .map(|leased_key| (&leased_key.put.key[..], leased_key))
             .collect();
         let changes =
-            self.history.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
+            self.history.etcd.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
         let exists: BTreeMap<_, _> =
             changes.map(|change| (&change.key[..], !change.is_delete)).collect();
         let unleased = |leased_key: &LeasedKey| {
@@ -118,7 +118,7 @@ impl Case<'_> {
     /// fails to.
     fn losses<'h, 'r>(&self, leased_keys: &'h LeasedKeys<'r>) -> Vec<(&'h LeasedKey<'r>, bool)> {
         let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
-        for put in self.history.changes.iter().filter(|change| !change.is_delete) {
+        for put in self.history.etcd.changes.iter().filter(|change| !change.is_delete) {
             last_puts.insert(&put.key, put.revision);
         }
         // Index the first put of each key by its directory, and by the client that renews its

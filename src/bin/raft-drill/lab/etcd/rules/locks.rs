@@ -76,7 +76,7 @@ pub fn locks<'h, 'r>(
     history: &History,
     leased_keys: &'h LeasedKeys<'r>,
 ) -> impl Iterator<Item = (bool, Vec<Tenure<'h, 'r>>)> {
-    let reads = history.calls.iter().flat_map(|call| &call.reads);
+    let reads = history.etcd.calls.iter().flat_map(|call| &call.reads);
     let listed: BTreeSet<&[u8]> = reads.map(|keys| &keys.key[..]).collect();
     let mut queues: BTreeMap<(bool, &[u8]), Vec<&LeasedKey>> = BTreeMap::new();
     for leased_key in &leased_keys.all {

@@ -25,10 +25,11 @@ mod writes;
 
 use crate::lab::check::probes;
 use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::History;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;
 use crate::lab::history::traffic::{Call, Ending, Method, directory};
-use crate::lab::history::{History, Process};
 use clock::Clock;
 use leased_keys::LeasedKeys;
 use std::collections::BTreeMap;
@@ -126,7 +127,7 @@ impl<'r> Case<'r> {
         // wrong client.
         assert!(history.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
         assert!(
-            history.changes.is_sorted_by_key(|change| change.revision),
+            history.etcd.changes.iter().is_sorted_by_key(|change| change.revision),
             "changes arrive in order"
         );
         assert!(history.course.restarts.is_sorted(), "restarts are in order");
@@ -146,7 +147,9 @@ impl<'r> Case<'r> {
         let calm = Clock::new(history, faults.chain(excused.clone()));
         let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(excused);
         let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
-        for call in history.calls.iter().filter(|call| call.sent < history.end && !is_login(call)) {
+        for call in
+            history.etcd.calls.iter().filter(|call| call.sent < history.end && !is_login(call))
+        {
             calls.entry(&call.client).or_default().push(call);
         }
         for client_calls in calls.values_mut() {
@@ -162,7 +165,7 @@ impl<'r> Case<'r> {
 
     /// The times in which the leader answered the lab's own reads.
     pub fn serving(&self) -> Times {
-        self.history.serving.iter().cloned().collect()
+        self.history.etcd.serving.iter().cloned().collect()
     }
 
     pub fn fault_times(&self, is_wanted: impl Fn(Kind) -> bool) -> Times {
@@ -173,7 +176,7 @@ impl<'r> Case<'r> {
     /// Whether `key` is in a lock's queue: under a known queue prefix, or written conditionally and
     /// named after its lease, as in etcd's lock recipe.
     pub fn is_queued(&self, key: &[u8], lease: i64, is_guarded: bool) -> bool {
-        self.history.queues.contains(directory(key))
+        self.history.etcd.queues.contains(directory(key))
             || is_guarded && key.ends_with(format!("/{lease:x}").as_bytes())
     }
 
@@ -215,7 +218,7 @@ impl<'r> Case<'r> {
     pub fn may_be_done(&self, client: &str) -> bool {
         self.history.process_of(client).is_some_and(|process| {
             let mut twins =
-                self.history.processes.iter().filter(|other| other.program == process.program);
+                self.history.etcd.processes.iter().filter(|other| other.program == process.program);
             twins.all(|twin| self.has_ended(twin))
         })
     }
@@ -232,7 +235,7 @@ impl<'r> Case<'r> {
         let calls = self.calls_of(client).iter().take_while(|call| call.sent <= time.end);
         let mut calls = calls.filter(|call| call.ended >= time.start);
         calls.any(|call| !call.is_served() && !is_waiting(call, self.history) || is_lapsed(call))
-            || self.history.watches.iter().any(|watch| {
+            || self.history.etcd.watches.iter().any(|watch| {
                 *watch.client == *client
                     && watch.ending != Ending::Cancelled
                     && (time.start..=time.end.min(self.history.end - 1)).contains(&watch.ended)
@@ -278,11 +281,11 @@ fn is_waiting(call: &Call, history: &History) -> bool {
 /// keeps another healthy process of the same program from hiding the crash.
 fn exits(history: &History) -> BTreeMap<&str, Ms> {
     // Processes are ordered by start time, so the map keeps the newest of each program.
-    let youngest: BTreeMap<&str, (usize, Ms)> = (history.processes.iter().enumerate())
+    let youngest: BTreeMap<&str, (usize, Ms)> = (history.etcd.processes.iter().enumerate())
         .map(|(at, process)| (process.program.as_str(), (at, process.began)))
         .collect();
     let exit = |at: usize| {
-        let process = &history.processes[at];
+        let process = &history.etcd.processes[at];
         if let Some(id) = process.instance.filter(|_| history.roster == Roster::Started)
             && let Some(end) = history.instances[id.index()].life_at(process.began)?.ended
         {
@@ -299,7 +302,7 @@ fn exits(history: &History) -> BTreeMap<&str, Ms> {
         let (latest, began) = youngest[process.program.as_str()];
         process.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
     };
-    history.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
+    history.etcd.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
 }
 
 /// The pattern that groups keys with the same purpose: the key's directory, or for a top-level key

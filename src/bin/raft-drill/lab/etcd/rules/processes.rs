@@ -71,8 +71,8 @@ impl<'r> Case<'r> {
 /// run.
 pub fn views(history: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
     let mut views = BTreeMap::new();
-    let clients: BTreeSet<usize> = history.clients.values().copied().collect();
-    for (index, process) in history.processes.iter().enumerate().rev() {
+    let clients: BTreeSet<usize> = history.etcd.clients.values().copied().collect();
+    for (index, process) in history.etcd.processes.iter().enumerate().rev() {
         let is_recent = |at: Ms| at > process.began + MOMENT && at + SHOWN_FOR > history.end;
         if clients.contains(&index)
             && process.ended.is_none_or(is_recent)
@@ -93,11 +93,12 @@ pub fn views(history: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<Vie
         }
     }
     let mut edit = |client: &str, change: &mut dyn FnMut(&mut View)| {
-        if let Some(view) = history.clients.get(client).and_then(|index| views.get_mut(index)) {
+        if let Some(view) = history.etcd.clients.get(client).and_then(|index| views.get_mut(index))
+        {
             change(view);
         }
     };
-    for watch in history.watches.iter().filter(|watch| watch.ended >= history.end) {
+    for watch in history.etcd.watches.iter().filter(|watch| watch.ended >= history.end) {
         let (keys, member) = (quoted(&watch.keys.key), member_name(watch.member));
         edit(&watch.client, &mut |view| {
             view.watches.entry(keys.clone()).or_default().push(member.clone());
@@ -105,7 +106,8 @@ pub fn views(history: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<Vie
     }
     let case = Case::new(history, limit);
     let leased_keys = LeasedKeys::new(&case);
-    for (id, lease) in leased_keys.leases.iter().filter(|(id, _)| history.leases.contains(id)) {
+    for (id, lease) in leased_keys.leases.iter().filter(|(id, _)| history.etcd.leases.contains(id))
+    {
         edit(&lease.renewed.client, &mut |view| {
             view.leases.insert(format!("{id:x}"), lease.renewed.ttl_s);
         });

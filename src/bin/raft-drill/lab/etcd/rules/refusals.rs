@@ -104,7 +104,7 @@ impl<'r> Case<'r> {
         let length = self.served.during(time.start..time.end.min(fault.to));
         // A delayed unary call always counts as harm. A delayed keep-alive counts only if its lease
         // expired meanwhile.
-        let lease_end = self.history.lease_ends.get(&last.lease);
+        let lease_end = self.history.etcd.lease_ends.get(&last.lease);
         let is_harmed = last.is_unary()
             || next.is_some_and(Call::is_unary)
             || last.method == Method::KeepAlive && lease_end.is_some_and(|at| time.contains(at));

@@ -48,7 +48,7 @@ impl Case<'_> {
             call.method != Method::Watch && (call.ending != Ending::Answered || is_lapsed)
         });
         let calls = calls.map(|call| (&call.client, call.method, &call.key, call.sent..call.ended));
-        let watches = self.history.watches.iter().filter(|watch| !has_run(watch));
+        let watches = self.history.etcd.watches.iter().filter(|watch| !has_run(watch));
         let watches = watches.map(|watch| {
             (&watch.client, Method::Watch, &watch.keys.key, watch.requested..watch.ended)
         });
@@ -76,14 +76,14 @@ impl Case<'_> {
             }
         }
         let mut connections = BTreeMap::<usize, Vec<Range<Ms>>>::new();
-        for (process, time) in &self.history.turned_away {
+        for (process, time) in self.history.etcd.turned_away.iter() {
             connections.entry(*process).or_default().push(time.clone());
         }
         for (index, attempts) in connections {
-            let process = &self.history.processes[index];
+            let process = &self.history.etcd.processes[index];
             let usual = PER_SECOND_AND_CONNECTION * process.connections_peak as usize;
             if let Some(storm) = storm(attempts, usual.max(PER_SECOND_MIN)) {
-                let mut clients = self.history.clients.iter().filter(|(_, at)| **at == index);
+                let mut clients = self.history.etcd.clients.iter().filter(|(_, at)| **at == index);
                 let only = clients.next().filter(|_| clients.next().is_none());
                 find(
                     only.map_or(process.name[..].into(), |entry| entry.0.clone()),

@@ -47,7 +47,8 @@ struct Series<'c, 'r> {
 impl Case<'_> {
     pub fn judge_watches(&self, judgement: &mut Judgement) {
         let mut all: BTreeMap<(&str, &Keys, Ms), Vec<&Watch>> = BTreeMap::new();
-        for watch in self.history.watches.iter().filter(|watch| watch.requested < self.history.end)
+        for watch in
+            self.history.etcd.watches.iter().filter(|watch| watch.requested < self.history.end)
         {
             let exit = self.exit_after(&watch.client, watch.requested);
             all.entry((&watch.client, &watch.keys, exit)).or_default().push(watch);
@@ -57,7 +58,7 @@ impl Case<'_> {
         }
         let knowledge = &Knowledge::new(self);
         let changes = changes_by_keys(self.history, all.keys().map(|(_, keys, _)| *keys));
-        let writes = self.history.calls.iter().filter(|call| call.write.is_some());
+        let writes = self.history.etcd.calls.iter().filter(|call| call.write.is_some());
         let own_writes = &writes.map(|call| (&*call.client, call.revision)).collect();
         for ((_, keys, exit), mut watches) in all {
             watches.sort_by_key(|watch| watch.requested);
@@ -188,7 +189,8 @@ impl<'r> Series<'_, 'r> {
         let watch = last.filter(|last| self.is_broken(last)).or(refused).or(last)?;
         let (key, time) = (&watch.keys.key, case.fair.during(watch.ended..self.exit));
         // Exempt a watch of a key in a lock's queue, because a contender may stop waiting.
-        let is_queued = watch.keys.end.is_empty() && case.history.queues.contains(directory(key));
+        let is_queued =
+            watch.keys.end.is_empty() && case.history.etcd.queues.contains(directory(key));
         let has_timed_out = self.has_timed_out(watch);
         if !(self.is_broken(watch) || has_timed_out) || time <= case.limit || is_queued {
             return None;
@@ -311,11 +313,11 @@ impl<'r> Series<'_, 'r> {
         if self.knowledge.was_read_at(&watch.keys.key, next.first, watch.ended) {
             return None;
         }
-        let (revision, _) = next.delivered.first()?;
-        let from = watch.delivered.partition_point(|(delivered, _)| delivered < revision);
+        let (revision, _) = next.delivered.iter().next()?;
+        let again = watch.delivered.after(|(delivered, _)| delivered < revision);
         let is_consumed = |(_, at): &&(i64, Ms)| at + CONSUMED_AFTER <= watch.ended;
         let is_again = |(delivered, _): &&(i64, Ms)| *delivered < next.position();
-        let count = watch.delivered[from..].iter().take_while(is_consumed).filter(is_again).count();
+        let count = again.take_while(is_consumed).filter(is_again).count();
         let what = format!(
             "The watch was resumed at revision {}, and got at least {count} of its events again.",
             next.first
@@ -375,7 +377,7 @@ impl<'r> Series<'_, 'r> {
         let is_waiting = fault.kind == Kind::Silent && here.len() == 1;
         // Ignore pings in the first second: gRPC sends them after data to measure bandwidth, not to
         // check liveness.
-        let pings = |id| case.history.pings.range((id, from + 1000)..=(id, fault.to + 1000));
+        let pings = |id| case.history.etcd.pings.range((id, from + 1000)..=(id, fault.to + 1000));
         let has_pinged = watch.connection.is_some_and(|id| pings(id).next().is_some());
         if time <= case.limit || fault.kind == Kind::Silent && has_pinged {
             return None;

@@ -134,7 +134,7 @@ impl<'r> Case<'r> {
         let mut all = BTreeMap::<(Kind, Vec<u8>, &str), Vec<Beat>>::new();
         let mut writers = BTreeMap::<Vec<u8>, BTreeSet<&str>>::new();
         for (client, calls) in &self.calls {
-            let queues = |call: &Call| self.history.queues.contains(directory(&call.key));
+            let queues = |call: &Call| self.history.etcd.queues.contains(directory(&call.key));
             // Do not expect regular writes from an individual lock contender, which rightly stops
             // writing when another contender wins.
             let contends = calls

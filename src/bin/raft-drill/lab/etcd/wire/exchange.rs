@@ -134,19 +134,19 @@ impl Exchange {
     pub fn loses_request(&self) -> bool {
         let Some(pending) = self.pending.back() else { return false };
         let mut history = self.stage.history();
-        let write = history.open_calls.get(&pending.serial).and_then(|call| call.write);
+        let write = history.etcd.open_calls.get(&pending.serial).and_then(|call| call.write);
         let Some((write, instance)) = write.zip(history.instance_of(&self.client)) else {
             return false;
         };
         let mut faults = history.faults.iter().filter(|fault| fault.instance == Some(instance));
         let fault = faults.find(|fault| fault.kind == Kind::LoseRequest && !fault.ended);
         let id = fault.map(|fault| fault.id);
-        id.is_some_and(|id| history.lost_requests.entry(id).or_default().insert(write.digest))
+        id.is_some_and(|id| history.etcd.lost_requests.entry(id).or_default().insert(write.digest))
     }
 
     pub fn request(&mut self, bytes: &[u8]) {
         for payload in self.requests.read(bytes) {
-            self.stage.history().requests[self.member] += 1;
+            self.stage.history().etcd.requests[self.member] += 1;
             // Ignore a request that cannot be decoded, since the member should reject it. If the
             // member answers it, `response` marks the history as incomplete.
             let _: Option<()> = self.begin(&payload);
@@ -161,8 +161,10 @@ impl Exchange {
 
     fn note_queue(&self, prefix: Vec<u8>) {
         let mut history = self.stage.history();
-        if !history.queues.contains(&prefix) && history.admits(prefix.len() + size_of::<Keys>()) {
-            history.queues.insert(prefix);
+        if !history.etcd.queues.contains(&prefix)
+            && history.admits(prefix.len() + size_of::<Keys>())
+        {
+            history.etcd.queues.insert(prefix);
         }
     }
 
@@ -211,9 +213,9 @@ impl Exchange {
             self.note_queue(prefix);
         }
         let mut history = self.stage.history();
-        let serial = history.next_serial();
-        history.open_calls.insert(serial, call);
-        history.open_watches.extend(watch.map(|watch| (serial, watch)));
+        let serial = history.etcd.next_serial();
+        history.etcd.open_calls.insert(serial, call);
+        history.etcd.open_watches.extend(watch.map(|watch| (serial, watch)));
         self.pending.push_back(Pending { serial, request });
         Some(())
     }
@@ -221,9 +223,11 @@ impl Exchange {
     fn watch(&self, create: &pb::WatchCreateRequest, requested: Ms) -> Watch {
         let keys = Keys::new(&create.key, &create.range_end);
         let mut history = self.stage.history();
-        if *self.client != *LAB && !history.watched.contains(&keys) && history.admits(keys.bytes())
+        if *self.client != *LAB
+            && !history.etcd.watched.contains(&keys)
+            && history.admits(keys.bytes())
         {
-            history.watched.insert(keys.clone());
+            history.etcd.watched.insert(keys.clone());
         }
         Watch {
             client: self.client.clone(),
@@ -330,17 +334,17 @@ impl Exchange {
         if let Some((id, ttl_s)) = lease {
             call.lease = id;
             call.ttl_s = ttl_s;
-            self.stage.history().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
+            self.stage.history().etcd.ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
         }
         if method == Method::Revoke {
             // Forget the lease's TTL now instead of leaving that to the monitor, whose polling may
             // miss a short-lived lease.
-            self.stage.history().ttls_s.remove(&call.lease);
+            self.stage.history().etcd.ttls_s.remove(&call.lease);
         }
         // Only the first reply to a write is lost, so that the client's retry gets through.
         let is_lost = call.write.is_some_and(|write| {
             self.stage.is_active(Kind::LoseReply, self.member)
-                && self.stage.history().lost_replies.insert(write.digest)
+                && self.stage.history().etcd.lost_replies.insert(write.digest)
         });
         if method == Method::KeepAlive {
             self.leases.insert(call.lease);
@@ -367,7 +371,7 @@ impl Exchange {
         };
         let mut history = self.stage.history();
         let is_kept = history.admits(response.events.len() * size_of::<(i64, Ms)>());
-        let watch = history.open_watches.get_mut(&serial)?;
+        let watch = history.etcd.open_watches.get_mut(&serial)?;
         if response.created {
             watch.created = Some(now);
             if !watch.names_revision {
@@ -375,7 +379,7 @@ impl Exchange {
             }
         }
         let changed = response.events.iter().filter_map(|event| event.kv.as_ref());
-        watch.delivered.extend(changed.filter(|_| is_kept).map(|kv| (kv.mod_revision, now)));
+        changed.filter(|_| is_kept).for_each(|kv| watch.delivered.push((kv.mod_revision, now)));
         drop(history);
         let ending = match response {
             _ if response.compact_revision != 0 => Ending::Compacted,
@@ -389,7 +393,7 @@ impl Exchange {
     }
 
     fn take_call(&self, serial: u64) -> Option<Call> {
-        self.stage.history().open_calls.remove(&serial)
+        self.stage.history().etcd.open_calls.remove(&serial)
     }
 
     fn end_call(&self, call: Call, ending: Ending) {
@@ -398,7 +402,7 @@ impl Exchange {
 
     fn end_watch(&self, serial: u64, ending: Ending) {
         let mut history = self.stage.history();
-        if let Some(watch) = history.open_watches.remove(&serial) {
+        if let Some(watch) = history.etcd.open_watches.remove(&serial) {
             history.add_watch(Watch { ended: self.stage.now(), ending, ..watch });
         }
     }
@@ -433,15 +437,15 @@ fn client(history: &mut History, agent: &str, process: usize, now: Ms) -> Arc<st
     let further = words.take_while(|word| !first.contains('/') && !word.contains('/'));
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
     history.enrol(process, now);
-    let caller = &history.processes[process];
+    let caller = &history.etcd.processes[process];
     let instance = caller.instance.map_or_default(|id| format!("{id}, "));
     let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), caller.name);
-    if let Some((known, _)) = history.clients.get_key_value(&*name) {
+    if let Some((known, _)) = history.etcd.clients.get_key_value(&*name) {
         return known.clone();
     }
     let name: Arc<str> = name.into();
     if history.admits(2 * name.len()) {
-        history.clients.insert(name.clone(), process);
+        history.etcd.clients.insert(name.clone(), process);
     }
     name
 }

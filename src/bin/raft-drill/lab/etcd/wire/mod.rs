@@ -38,7 +38,7 @@ enum Protocol {
 
 pub struct Tap {
     stage: Arc<Stage>,
-    /// The caller's index in `History::processes`. `None` for a member, and for the lab itself.
+    /// The caller's index in `Etcd::processes`. `None` for a member, and for the lab itself.
     process: Option<usize>,
     member: usize,
     protocol: Protocol,
@@ -54,7 +54,7 @@ pub struct Tap {
 impl Tap {
     pub fn new(stage: Arc<Stage>, process: Option<usize>, member: usize) -> Self {
         if let Some(at) = process {
-            let caller = &mut stage.history().processes[at];
+            let caller = &mut stage.history().etcd.processes[at];
             caller.connections[member] += 1;
             caller.connections_peak = caller.connections_peak.max(caller.connections.iter().sum());
         }
@@ -122,7 +122,7 @@ impl Tap {
             }
             Protocol::Undecided => {
                 self.protocol = if self.requests.starts_with(&http2::PREFACE[..3]) {
-                    self.connection = Some(self.stage.history().next_serial());
+                    self.connection = Some(self.stage.history().etcd.next_serial());
                     let requests = http2::Reader::new(true);
                     let responses = http2::Reader::new(false);
                     Protocol::Http2 { requests, responses }
@@ -169,7 +169,7 @@ impl Tap {
             Part::Ping if self.stage.is_active(Kind::Silent, self.member) => {
                 let mut history = self.stage.history();
                 if history.admits(size_of::<Connection>() * 4) {
-                    history.pings.extend(self.connection.map(|id| (id, self.stage.now())));
+                    history.etcd.pings.extend(self.connection.map(|id| (id, self.stage.now())));
                 }
             }
             Part::Ping | Part::Framing => {}
@@ -236,7 +236,7 @@ impl Tap {
 impl Drop for Tap {
     fn drop(&mut self) {
         if let Some(at) = self.process {
-            self.stage.history().processes[at].connections[self.member] -= 1;
+            self.stage.history().etcd.processes[at].connections[self.member] -= 1;
         }
     }
 }

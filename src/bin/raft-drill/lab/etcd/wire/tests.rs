@@ -2,7 +2,7 @@
 
 use super::Tap;
 use crate::lab::faults::{Fault, Kind};
-use crate::lab::history::Process;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::{Instance, InstanceId};
 use crate::lab::history::traffic::{Call, Ending, Method};
 use crate::lab::run::stage::Stage;
@@ -18,7 +18,7 @@ fn tap(fault: Option<Kind>) -> (Arc<Stage>, Tap) {
         .active
         .send_replace(fault.map(|kind| Fault::sample(kind, None, 0, 1)).into_iter().collect());
     let (name, connections) = ("sh 7".to_owned(), vec![0; 3]);
-    stage.history().processes.push(Process { name, connections, ..Process::default() });
+    stage.history().etcd.processes.push(Process { name, connections, ..Process::default() });
     (stage.clone(), Tap::new(stage, Some(0), 0))
 }
 
@@ -43,7 +43,7 @@ fn headers(stream: u8, path: &str) -> Vec<u8> {
 }
 
 fn endings(stage: &Stage) -> Vec<(Method, Ending)> {
-    stage.history().calls.iter().map(|call| (call.method, call.ending)).collect()
+    stage.history().etcd.calls.iter().map(|call| (call.method, call.ending)).collect()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn json_watch_is_recorded_when_it_arrives_one_byte_at_a_time() {
     ];
     assert!(responses.concat().as_bytes().chunks(1).all(|byte| tap.response(byte).is_none()));
     let history = stage.history();
-    let watch = &history.watches[0];
+    let watch = &history.etcd.watches[0];
     assert_eq!((&*watch.client, watch.first, watch.ending), ("app (sh 7)", 8, Ending::Failed));
     assert_eq!((watch.delivered.len(), watch.position()), (1, 10));
     assert_eq!(history.blind_spot, None);
@@ -91,7 +91,7 @@ fn proxy_drops_only_the_first_attempt_of_each_write_during_a_lose_request_fault(
     let (stage, _) = tap(None);
     let [caller, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
     stage.history().instances = vec![Instance::default(); 2];
-    stage.history().processes[0].instance = caller;
+    stage.history().etcd.processes[0].instance = caller;
     for (case, instance, ended, path, is_lost) in [
         ("a read", caller, false, "/v3/kv/range", false),
         ("another instance's fault", other, false, "/v3/kv/put", false),
@@ -136,7 +136,7 @@ fn proxy_records_a_call_as_denied_when_the_member_rejects_its_auth_token() {
     assert_eq!(endings(&stage)[1], (Method::Range, Ending::Denied));
     let history = stage.history();
     assert_eq!(crate::lab::secrets::redact("abcdefgh.7"), "[redacted]");
-    let endings: Vec<_> = history.watches.iter().map(|watch| watch.ending).collect();
+    let endings: Vec<_> = history.etcd.watches.iter().map(|watch| watch.ending).collect();
     assert_eq!(endings, [Ending::Denied, Ending::Refused]);
 }
 
@@ -179,7 +179,7 @@ fn proxy_marks_its_recording_incomplete_when_it_forwards_bytes_that_it_cannot_pa
 #[test]
 fn proxy_only_warns_about_an_unexpected_tls_handshake_once_it_has_recorded_a_call() {
     let (stage, mut tap) = tap(None);
-    stage.history().calls.push(Call::default());
+    stage.history().etcd.calls.push(Call::default());
     tap.request(&[0x16, 3, 1, 0, 0]);
     assert_eq!(tap.response(&[0x15, 3, 3]), None);
     let history = stage.history();
@@ -192,7 +192,7 @@ fn read_is_recorded_with_the_range_and_revision_that_it_returned() {
     let mut read = |path: &str, request: &str, response: &str| {
         tap.request(&post(path, request));
         tap.response(&ok(&format!(r#"{{"header":{{"revision":"9"}}{response}}}"#)));
-        let call = stage.history().calls.pop().unwrap();
+        let call = stage.history().etcd.calls.edit().pop().unwrap();
         (call.reads.iter().map(|keys| keys.end.clone()).collect::<Vec<_>>(), call.revision)
     };
     let range = |more: &str| format!(r#"{{"key":"YQ==","range_end":"Yg=="{more}}}"#);
@@ -214,8 +214,8 @@ fn proxy_recognises_lock_requests_and_the_request_that_enables_authentication() 
     tap.request(&post("/v3/kv/range", r#"{"key":"Yi8=","range_end":"YjA=","sort_target":2}"#));
     tap.request(&post("/v3/kv/range", r#"{"key":"Yy8=","range_end":"YzA="}"#));
     tap.request(&post("/v3/auth/status", "{}"));
-    assert_eq!(stage.history().queues, [b"a/".to_vec(), b"b/".to_vec()].into());
-    let waiting = stage.history().open_calls.values().next().cloned().unwrap();
+    assert_eq!(stage.history().etcd.queues, [b"a/".to_vec(), b"b/".to_vec()].into());
+    let waiting = stage.history().etcd.open_calls.values().next().cloned().unwrap();
     assert_eq!((waiting.method, &waiting.key[..], waiting.lease), (Method::Lock, &b"a/5"[..], 5));
     assert_eq!(stage.history().blind_spot, None);
     tap.request(&post("/v3/auth/enable", "{}"));

@@ -2,8 +2,9 @@
 
 use super::inspection::{Inspection, Status};
 use super::plan::Replica;
+use crate::lab::history::History;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::{History, Process};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -11,7 +12,7 @@ use std::net::IpAddr;
 pub struct Container {
     pub instance: Option<InstanceId>,
     pub latest: Inspection,
-    /// The index of the container's present life in `History::processes`, once it has connected.
+    /// The index of the container's present life in `Etcd::processes`, once it has connected.
     process: Option<usize>,
 }
 
@@ -93,7 +94,7 @@ impl Container {
     /// caused is a crash, because a service is meant to run.
     fn note_exit(&mut self, status: Status, history: &mut History, now: Ms, limit: Ms) {
         if let Some(process) = self.process.take() {
-            history.processes[process].ended = Some(now);
+            history.etcd.processes[process].ended = Some(now);
         }
         let Some(id) = self.instance else { return };
         let Some(life) = history.instances[id.index()].lives.last().copied() else { return };
@@ -150,8 +151,8 @@ mod tests {
         let mut caller = |census: &mut Census, ip: &str| {
             let index = census.process_at(ip.parse().unwrap(), &mut history, 20)?;
             Some((
-                history.processes[index].name.clone(),
-                history.processes[index].instance?.number(),
+                history.etcd.processes[index].name.clone(),
+                history.etcd.processes[index].instance?.number(),
             ))
         };
         assert_eq!(caller(&mut census, "10.0.0.1"), Some(("app-1 1".into(), "1".into())));
@@ -159,9 +160,9 @@ mod tests {
         census.update(0, report(1, "running", 2, "10.0.0.2"), &mut history, 30);
         census.update(1, report(2, "running", 2, "10.0.0.1"), &mut history, 30);
         let index = census.process_at("10.0.0.1".parse().unwrap(), &mut history, 40).unwrap();
-        assert_eq!(history.processes[index].name, "app-2 2");
-        assert_eq!(history.processes[index].instance, Some(InstanceId::from_index(1)));
-        assert_eq!(history.processes[0].ended, Some(30));
+        assert_eq!(history.etcd.processes[index].name, "app-2 2");
+        assert_eq!(history.etcd.processes[index].instance, Some(InstanceId::from_index(1)));
+        assert_eq!(history.etcd.processes[0].ended, Some(30));
     }
 
     #[test]

@@ -236,7 +236,7 @@ impl Containers {
         first
     }
 
-    /// The index in `History::processes` of the caller with the address `ip`.
+    /// The index in `Etcd::processes` of the caller with the address `ip`.
     pub(super) async fn process_at(self: &Arc<Self>, ip: IpAddr) -> Option<usize> {
         let stage = &self.stage;
         let known = || self.census().process_at(ip, &mut stage.history(), stage.now());

@@ -39,11 +39,11 @@ impl Bridge {
         let socket = TcpSocket::new_v4()?;
         socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
         let origin = socket.local_addr()?;
-        stage.history().origins.extend(process.map(|process| (origin, process)));
+        stage.callers().origins.extend(process.map(|process| (origin, process)));
         if let Ok(proxy) = socket.connect(self.to).await {
             pipe.splice(proxy).await;
         }
-        stage.history().origins.remove(&origin);
+        stage.callers().origins.remove(&origin);
         Ok(())
     }
 }

@@ -1,0 +1,53 @@
+//! Builds histories for tests.
+
+use super::History;
+use super::instance::Ms;
+use super::traffic::{Call, Change, Keys, Watch};
+use std::ops::Range;
+
+impl History {
+    pub fn with_calls(mut self, all: impl IntoIterator<Item = Call>) -> Self {
+        self.etcd.calls = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_changes(mut self, all: impl IntoIterator<Item = Change>) -> Self {
+        self.etcd.changes = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_lease_ends(mut self, all: impl IntoIterator<Item = (i64, Ms)>) -> Self {
+        self.etcd.lease_ends = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_leases(mut self, all: impl IntoIterator<Item = i64>) -> Self {
+        self.etcd.leases = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_queues(mut self, all: impl IntoIterator<Item = Vec<u8>>) -> Self {
+        self.etcd.queues = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_requests(mut self, all: impl IntoIterator<Item = u64>) -> Self {
+        self.etcd.requests = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_serving(mut self, all: impl IntoIterator<Item = Range<Ms>>) -> Self {
+        self.etcd.serving = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_watched(mut self, all: impl IntoIterator<Item = Keys>) -> Self {
+        self.etcd.watched = all.into_iter().collect();
+        self
+    }
+
+    pub fn with_watches(mut self, all: impl IntoIterator<Item = Watch>) -> Self {
+        self.etcd.watches = all.into_iter().collect();
+        self
+    }
+}
