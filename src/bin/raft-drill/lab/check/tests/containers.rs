@@ -24,7 +24,7 @@ fn check(base: impl Fn() -> History, rows: &[Row]) {
 }
 
 fn without_calls(kind: Kind) -> History {
-    let mut history = History { calls: Vec::new(), changes: Vec::new(), ..failover(kind) };
+    let mut history = failover(kind).with_calls(Vec::new()).with_changes(Vec::new());
     let lives = history.instances.iter_mut().flat_map(|instance| &mut instance.lives);
     lives.for_each(|life| life.served = None);
     history

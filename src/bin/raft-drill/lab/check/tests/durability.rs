@@ -150,10 +150,10 @@ fn downtime_is_the_pause_between_acknowledgements_although_a_standby_is_ready() 
     let mut history = failover(Kind::KillInstance);
     assert_eq!(judge(&history, LIMIT).downtimes, [Some(Downtime { own: 0, with_cluster: 0 })]);
     acknowledge(&mut history, [0..10, 33..120]);
-    history.serving = vec![0..12_000, 15_000..END];
+    history.etcd.serving = vec![0..12_000, 15_000..END];
     let downtime = Downtime { own: 20_100, with_cluster: 3000 };
     assert_eq!(judge(&history, LIMIT).downtimes, [Some(downtime)]);
-    history.serving = vec![0..9900, 33_000..END];
+    history.etcd.serving = vec![0..9900, 33_000..END];
     let downtime = Downtime { own: 100, with_cluster: 23_100 };
     assert_eq!(judge(&history, LIMIT).downtimes, [Some(downtime)], "the cluster was down as long");
 }
@@ -174,7 +174,7 @@ fn application_without_acknowledgements_beyond_the_allowance_has_no_leader() {
             (Clean, "it takes over just in time", |r| acknowledge(r, [0..10, 50..120])),
             (Clean, "the cluster was down too", |r| {
                 hit(r, Kind::Outage);
-                r.serving = vec![0..10_000, 23_000..END];
+                r.etcd.serving = vec![0..10_000, 23_000..END];
             }),
         ],
     );

@@ -206,20 +206,20 @@ fn acknowledgements_alone_can_prove_a_failover() {
 
 /// Makes the lease of `failover` that of a lock, which the instance with this `index` holds.
 fn lock(history: &mut History, index: usize) {
-    history.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
-    history.queues.insert(b"lock/".to_vec());
-    history.lease_ends.insert(5, 15_100);
+    *history.etcd.changes.edit() = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+    history.etcd.queues.insert(b"lock/".to_vec());
+    history.etcd.lease_ends.insert(5, 15_100);
     process(history, "", "app", 0..END);
-    history.processes[0].instance = Some(InstanceId::from_index(index));
+    history.etcd.processes[0].instance = Some(InstanceId::from_index(index));
 }
 
 /// Lets the second instance put `key` with a lease, just after the lease of `lock` has expired.
 fn inherit(history: &mut History, key: &str) {
-    history.changes.push(change(key, 6, 15_900));
+    history.etcd.changes.push(change(key, 6, 15_900));
     let renewal = call(Method::KeepAlive, 119_000, 119_001, Ending::Answered);
-    history.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
+    history.etcd.calls.push(Call { client: "other".into(), lease: 6, ttl_s: 6, ..renewal });
     process(history, "other", "app", 0..END);
-    history.processes[1].instance = Some(second());
+    history.etcd.processes[1].instance = Some(second());
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn single_instance_passes_without_a_failover() {
 fn takeover_or_downtime_beyond_the_users_limit_fails_the_run() {
     let verdict = |takeover_max, downtime_max, stall: Ms| {
         let mut history = orders(Kind::KillInstance);
-        history.serving = vec![0..11_000, 11_000 + stall..END];
+        history.etcd.serving = vec![0..11_000, 11_000 + stall..END];
         let standard = Standard { takeover_max, downtime_max, ..Standard::default() };
         let verdict = decide(&history, &standard);
         (verdict.outcome, verdict.charges.first().map(|charge| charge.finding.rule))
@@ -285,16 +285,16 @@ fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
         &[
             (Clean, "it was killed", |r| hit(r, Kind::KillInstance)),
             (Clean, "it deleted its key, and the standby polls", |r| {
-                r.changes[1] = change("lock/5", 0, 10_100);
+                r.etcd.changes.edit()[1] = change("lock/5", 0, 10_100);
             }),
             (Warns, "its standby forwards writes, and there is no --leads", |r| {
                 r.course.asks_leads = false;
                 acknowledge(r, [0..10, 0..120]);
                 inherit(r, "lock/6");
             }),
-            (Clean, "the key is a registration", |r| r.queues.clear()),
+            (Clean, "the key is a registration", |r| r.etcd.queues.clear()),
             (Warns, "the successor puts the same key", |r| {
-                r.queues.clear();
+                r.etcd.queues.clear();
                 inherit(r, "lock/5");
             }),
         ],
@@ -318,7 +318,7 @@ fn leader_that_gives_up_a_valid_lease_at_a_fault_of_one_member_gets_a_warning() 
             (Clean, "it says no for a moment, and keeps its key", |r| {
                 leads(r, 0, &[(0, Yes), (11, No), (12, Yes)]);
                 leads(r, 1, &[(0, No)]);
-                r.changes.pop();
+                r.etcd.changes.edit().pop();
             }),
             (Warns, "it abandons its key, and wins again", |r| {
                 leads(r, 0, &[(0, Yes), (11, No), (16, Yes)]);
@@ -333,7 +333,7 @@ fn leader_that_gives_up_a_valid_lease_at_a_fault_of_one_member_gets_a_warning() 
             (Warns, "only its writes show that it led, and it deletes its key", |r| {
                 *r = orders(Kind::Kill);
                 lock(r, 0);
-                r.changes[1] = change("lock/5", 0, 11_000);
+                r.etcd.changes.edit()[1] = change("lock/5", 0, 11_000);
             }),
         ],
     );

@@ -12,9 +12,10 @@ mod warm_up;
 use super::finding::Rule;
 use super::judge;
 use crate::lab::faults::{Fault, Kind};
+use crate::lab::history::History;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
-use crate::lab::history::{History, Process};
 
 /// A history of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
 /// The key `a` changes every second, to revision N at second N.
@@ -27,11 +28,11 @@ pub fn history(kind: Kind) -> History {
     };
     History {
         faults: vec![Fault::sample(kind, Some(0), 10_000, 23_000)],
-        serving: std::iter::once(0..60_000).collect(),
-        changes: (1..60).map(change).collect(),
         end: 60_000,
         ..History::default()
     }
+    .with_serving(std::iter::once(0..60_000))
+    .with_changes((1..60).map(change))
 }
 
 pub fn call(method: Method, sent: Ms, ended: Ms, ending: Ending) -> Call {
@@ -67,9 +68,9 @@ fn change(key: &str, lease: i64, at: Ms) -> Change {
 /// Makes `client` a process of `program`, which has run during `time`.
 fn process(history: &mut History, client: &str, program: &str, time: std::ops::Range<Ms>) {
     let ended = Some(time.end).filter(|end| *end < history.end);
-    history.clients.insert(client.into(), history.processes.len());
+    history.etcd.clients.insert(client.into(), history.etcd.processes.len());
     let (program, began) = (program.to_owned(), time.start);
-    history.processes.push(Process { program, began, ended, ..Process::default() });
+    history.etcd.processes.push(Process { program, began, ended, ..Process::default() });
 }
 
 /// The expected result of a rule for a history.
@@ -92,7 +93,7 @@ fn check(mistake: impl Fn() -> History, rule: Rule, level: Level, variants: &[Va
     for (level, name, change) in [itself, blind].iter().chain(variants) {
         let mut history = mistake();
         change(&mut history);
-        history.changes.sort_by_key(|change| change.revision);
+        history.etcd.changes.edit().sort_by_key(|change| change.revision);
         let findings = judge(&history, 11_000).findings;
         let of_rule = findings.iter().filter(|finding| finding.rule == rule);
         let found = match of_rule.map(|finding| finding.doubt.is_none()).max() {

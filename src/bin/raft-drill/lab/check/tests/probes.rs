@@ -36,9 +36,9 @@ pub fn life(began: Ms, ended: Option<Ms>) -> Life {
 /// Adds the leader's key, with a lease that is last renewed at 9 s and expires at `expiry`.
 fn lease_until(history: &mut History, expiry: Ms) {
     let renewal = call(Method::KeepAlive, 9000, 9001, Ending::Answered);
-    history.calls = (0..120).map(|s| read(s * 1000)).collect();
-    history.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
-    history.changes = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
+    history.etcd.calls = (0..120).map(|s| read(s * 1000)).collect();
+    history.etcd.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
+    *history.etcd.changes.edit() = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
 }
 
 /// A history with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
@@ -54,7 +54,7 @@ pub fn failover(kind: Kind) -> History {
     let mut history = History { instances, roster: Roster::Started, end: END, ..history(kind) };
     history.course.asks_ready = true;
     history.course.asks_leads = true;
-    history.serving[0].end = END;
+    history.etcd.serving[0].end = END;
     hit(&mut history, kind);
     lease_until(&mut history, 15_000);
     history
@@ -127,9 +127,9 @@ fn lab_reports_two_instances_that_both_lead_for_longer_than_the_grace_period() {
             }),
             (Fails, "the standby promotes itself in an outage", |r| {
                 hit(r, Kind::Outage);
-                r.serving = vec![0..10_000, 24_000..END];
+                r.etcd.serving = vec![0..10_000, 24_000..END];
             }),
-            (Clean, "the lab's host stalled", |r| r.serving = vec![0..16_500, 23_000..END]),
+            (Clean, "the lab's host stalled", |r| r.etcd.serving = vec![0..16_500, 23_000..END]),
         ],
     );
 }
@@ -151,23 +151,24 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
             }),
             (Clean, "it waits for a lease of a minute", |r| {
                 lease_until(r, 70_000);
-                r.calls.last_mut().unwrap().ttl_s = 60;
+                r.etcd.calls.edit().last_mut().unwrap().ttl_s = 60;
                 leads(r, 1, &[(0, No), (71, Yes)]);
             }),
             (Fails, "the old leader keeps its lease, and does not act", |r| {
-                r.changes.pop();
-                r.calls.last_mut().unwrap().sent = 118_000;
-                r.calls.last_mut().unwrap().ended = 118_001;
+                r.etcd.changes.edit().pop();
+                r.etcd.calls.edit().last_mut().unwrap().sent = 118_000;
+                r.etcd.calls.edit().last_mut().unwrap().ended = 118_001;
             }),
             (Clean, "the election uses a timeout instead of a lease", |r| {
-                r.changes.clear();
+                r.etcd.changes.edit().clear();
                 leads(r, 1, &[(0, No), (50, Yes)]);
             }),
             (Clean, "the election uses a timeout, beside a registration with a short lease", |r| {
-                r.changes = vec![change("members/1", 5, 1000), change("members/1", 0, 15_000)];
+                *r.etcd.changes.edit() =
+                    vec![change("members/1", 5, 1000), change("members/1", 0, 15_000)];
                 leads(r, 1, &[(0, No), (35, Yes)]);
             }),
-            (Fails, "it has no lease, and never takes over", |r| r.changes.clear()),
+            (Fails, "it has no lease, and never takes over", |r| r.etcd.changes.edit().clear()),
             (Clean, "the standby's probe gives no answer", |r| {
                 leads(r, 1, &[(0, No), (12, Silence)]);
             }),
@@ -180,7 +181,9 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
                 r.instances.pop();
                 leads(r, 0, &[(0, Yes), (15, No), (45, Yes)]);
             }),
-            (Clean, "the cluster did not serve", |r| r.serving = vec![0..20_000, 115_000..END]),
+            (Clean, "the cluster did not serve", |r| {
+                r.etcd.serving = vec![0..20_000, 115_000..END]
+            }),
             (Clean, "all keep-alives were withheld", |r| {
                 hit(r, Kind::WithholdKeepAlives);
                 leads(r, 1, &[(0, No), (63, Yes)]);
@@ -196,7 +199,7 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
     let mistake = || {
         let mut history = failover(Kind::Partition);
         ready(&mut history, [DOWN; 2]);
-        history.changes.clear();
+        history.etcd.changes.edit().clear();
         history.course.asks_leads = false;
         history
     };
@@ -211,7 +214,7 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
             }),
             (Clean, "the probe itself takes 5 s", |r| r.instances[0].ready.usual_time = Some(5000)),
             (Clean, "the cluster was down for part of the time", |r| {
-                r.serving = vec![0..10_000, 14_000..END];
+                r.etcd.serving = vec![0..10_000, 14_000..END];
             }),
             (Clean, "it backs off after an outage", |r| hit(r, Kind::Outage)),
             (Clean, "it waits for a lease to expire", |r| {
@@ -219,8 +222,9 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
                 leads(r, 0, &[(0, Yes), (10, No)]);
             }),
             (Clean, "it waits for a lock", |r| {
-                r.changes = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
-                r.queues.insert(b"lock/".to_vec());
+                *r.etcd.changes.edit() =
+                    vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+                r.etcd.queues.insert(b"lock/".to_vec());
                 leads(r, 0, &[(0, No)]);
             }),
             (Fails, "a lease expires, but the application has a leader", |r| {
@@ -285,7 +289,7 @@ fn takeover_time_and_downtime_are_measured_from_the_probes() {
     assert_eq!(takeover(&history), None);
 
     ready(&mut history, [&[(0, Yes), (10, No), (24, Yes)], &[(0, Yes), (12, No), (30, Yes)]]);
-    history.serving = vec![0..12_000, 15_000..END];
+    history.etcd.serving = vec![0..12_000, 15_000..END];
     assert_eq!(
         judge(&history, LIMIT).downtimes,
         [Some(Downtime { own: 9000, with_cluster: 3000 })]
@@ -322,7 +326,7 @@ fn lab_run_is_inconclusive_when_no_application_instance_is_known_to_lead_at_the_
 fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
     let verdict = |steps_down_s: Ms| {
         let mut history = failover(Kind::CutOff);
-        history.serving = vec![0..16_500, 23_000..END];
+        history.etcd.serving = vec![0..16_500, 23_000..END];
         leads(&mut history, 0, &[(0, Yes), (steps_down_s, No)]);
         let verdict = decide(&history, &Standard::default());
         let doubts = verdict.notes.iter().filter(|note| note.contains("only a stall"));

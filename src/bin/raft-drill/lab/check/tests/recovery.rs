@@ -16,34 +16,30 @@ const LIMIT: Ms = 11_000;
 
 /// Truncates `history` to what had happened by `now`.
 fn at(now: Ms, mut history: History) -> History {
-    history.calls.retain(|call| call.sent < now);
-    history.watches.retain(|watch| watch.requested < now);
-    history.changes.retain(|change| change.at < now);
+    history.etcd.calls.edit().retain(|call| call.sent < now);
+    history.etcd.watches.edit().retain(|watch| watch.requested < now);
+    history.etcd.changes.edit().retain(|change| change.at < now);
     History { end: now, ..history }
 }
 
 fn broken_watch() -> History {
-    History { watches: vec![watch(1, 9, 0, 22_000, Ending::Failed)], ..history(Kind::Reset) }
+    history(Kind::Reset).with_watches(vec![watch(1, 9, 0, 22_000, Ending::Failed)])
 }
 
 /// The lease of a key was last renewed at 20 s, and ends with the key at 40 s.
 fn overdue_lease(ttl_s: i64) -> History {
     let renewal = call(Method::KeepAlive, 20_000, 20_000, Ending::Answered);
-    History {
-        calls: vec![Call { lease: 5, ttl_s, ..renewal }],
-        changes: vec![change("s/a", 5, 1000), change("s/a", 0, 40_000)],
-        ..history(Kind::Reset)
-    }
+    history(Kind::Reset)
+        .with_calls(vec![Call { lease: 5, ttl_s, ..renewal }])
+        .with_changes(vec![change("s/a", 5, 1000), change("s/a", 0, 40_000)])
 }
 
 #[test]
 fn lab_delays_the_next_fault_until_the_application_recovers_or_its_timeout_expires() {
-    let reader = |kind, seconds: &[Ms]| History {
-        calls: seconds.iter().map(|s| read(s * 1000)).collect(),
-        ..history(kind)
-    };
+    let reader =
+        |kind, seconds: &[Ms]| history(kind).with_calls(seconds.iter().map(|s| read(s * 1000)));
     let mut resumed = broken_watch();
-    resumed.watches.push(watch(10, 59, 26_000, 60_000, Ending::Failed));
+    resumed.etcd.watches.push(watch(10, 59, 26_000, 60_000, Ending::Failed));
     // The fault ends at 23 s.
     for (name, history, expected) in [
         ("an idle client", reader(Kind::Reset, &[9]), [false, false, false]),
@@ -73,7 +69,7 @@ fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
     let mut history = broken_watch();
     history.course.findings = harm(&at(35_000, history.clone()), LIMIT);
     assert_eq!(judge(&history, LIMIT).findings.len(), 1, "the same finding counts once");
-    history.watches.push(watch(10, 59, 36_000, 60_000, Ending::Failed));
+    history.etcd.watches.push(watch(10, 59, 36_000, 60_000, Ending::Failed));
     let findings = judge(&history, LIMIT).findings;
     assert_eq!((findings.len(), findings[0].rule), (1, Rule::WatchAbandoned));
     assert!(findings[0].what.ends_with("only after the next fault."), "{findings:?}");
@@ -81,15 +77,14 @@ fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
 
 #[test]
 fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
-    let mut history =
-        History { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
+    let mut history = overdue_lease(60).with_queues([b"s/".to_vec()]).with_leases([5]);
     process(&mut history, "", "app", 0..60_000);
     process(&mut history, "twin", "app", 0..60_000);
     process(&mut history, "tool", "etcdctl", 20_000..20_100);
-    history.processes[0].connections = vec![0, 2];
-    history.watches =
+    history.etcd.processes[0].connections = vec![0, 2];
+    *history.etcd.watches.edit() =
         vec![watch(1, 9, 0, 30_000, Ending::Failed), watch(1, 9, 0, 22_000, Ending::Failed)];
-    history.watches[1].client = "twin".into();
+    history.etcd.watches.edit()[1].client = "twin".into();
     let views = json!(processes::views(&at(30_000, history), LIMIT, &["twin"].into()));
     let healthy = json!({
         "name": "", "is_running": true, "connections": {"node2": 2},
@@ -106,12 +101,12 @@ fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
 #[test]
 fn delete_key_fault_takes_the_key_of_a_lock_and_spares_a_registration() {
     let keys = |queue: &str, is_guarded, instance| {
-        let mut history = History { queues: [queue.into()].into(), ..overdue_lease(60) };
-        history.changes = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
+        let mut history = overdue_lease(60).with_queues([queue.into()]);
+        *history.etcd.changes.edit() = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
         let write = Some(Write { is_guarded, ..Write::default() });
-        history.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });
+        history.etcd.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });
         process(&mut history, "", "app", 0..60_000);
-        history.processes[0].instance = Some(InstanceId::FIRST);
+        history.etcd.processes[0].instance = Some(InstanceId::FIRST);
         let keys = lock_keys(&history, LIMIT, Some(InstanceId::from_index(instance)));
         String::from_utf8(keys.join(&b' ')).unwrap()
     };

@@ -6,10 +6,11 @@ use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::warm_up::{Awaited, awaited};
 use crate::lab::faults::Kind;
+use crate::lab::history::History;
+use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::Answer::{No, Yes};
 use crate::lab::history::instance::{Instance, InstanceId, Life, Ms, Roster};
 use crate::lab::history::traffic::{Call, Ending, Watch};
-use crate::lab::history::{History, Process};
 use std::ops::Range;
 
 /// The second at which the first fault would begin, if local processes run during the spans in
@@ -20,10 +21,11 @@ fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
         let mut history = History { end: now, ..History::default() };
         for (index, life) in lives.iter().enumerate().filter(|(_, life)| life.start <= now) {
             process(&mut history, &index.to_string(), "app", life.clone());
-            history.processes[index].pid = Some(1);
+            history.etcd.processes[index].pid = Some(1);
         }
-        history.calls = calls.iter().filter(|call| call.sent <= now).cloned().collect();
-        history.watches = watches.iter().filter(|watch| watch.requested <= now).cloned().collect();
+        history.etcd.calls = calls.iter().filter(|call| call.sent <= now).cloned().collect();
+        history.etcd.watches =
+            watches.iter().filter(|watch| watch.requested <= now).cloned().collect();
         awaited(&history, now).is_none()
     })
 }
@@ -62,8 +64,8 @@ fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     history.instances[0].ready = answers(&[(0, Yes)]);
     assert_eq!(awaited(&history, 40_000), Some(Awaited::Request));
     history.course.asks_leads = true;
-    history.calls = vec![read(0)];
-    history.processes = vec![Process::default()];
+    *history.etcd.calls.edit() = vec![read(0)];
+    history.etcd.processes = vec![Process::default()];
     history.instances[0].lives.clone_from(&called);
     assert_eq!(awaited(&history, 40_000), Some(Awaited::Instance(second)));
     history.instances[1].lives = called;
@@ -92,14 +94,14 @@ fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
 fn fault_that_affects_no_client_is_noted_as_not_tested() {
     let notes = |kind, watch_from: Ms, member| {
         let watches = vec![Watch { member, ..watch(1, 0, watch_from, 60_000, Ending::Cancelled) }];
-        judge(&History { watches, ..history(kind) }, 11_000).notes.join(" ")
+        judge(&history(kind).with_watches(watches), 11_000).notes.join(" ")
     };
     assert_eq!(
         notes(Kind::Compact, 30_000, 0),
         "Not tested: fault 1, compact node1: no watch was open."
     );
     assert!(notes(Kind::Kill, 0, 1).ends_with("no client used that member."));
-    let writer = History { calls: vec![put("a", 1, 0)], ..history(Kind::LoseReply) };
+    let writer = history(Kind::LoseReply).with_calls(vec![put("a", 1, 0)]);
     assert!(judge(&writer, 11_000).notes[0].ends_with("no client wrote."));
     assert_eq!(notes(Kind::LoseReply, 0, 0), "", "the application never writes");
     assert_eq!([notes(Kind::Compact, 0, 0), notes(Kind::Kill, 0, 0)], [""; 2]);
@@ -109,7 +111,7 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
 fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
     let mut history = history(Kind::LoseRequest);
     assert!(judge(&history, 11_000).notes.join(" ").ends_with("the instance did not write."));
-    history.lost_requests.insert(0, [7].into());
+    history.etcd.lost_requests.insert(0, [7].into());
     assert_eq!(judge(&history, 11_000).notes.join(" "), "");
 }
 
@@ -117,7 +119,7 @@ fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
 fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
-        let history = History { calls, lease_ends: [(5, expiry)].into(), ..history(Kind::CutOff) };
+        let history = history(Kind::CutOff).with_calls(calls).with_lease_ends([(5, expiry)]);
         judge(&history, 11_000).notes.join(" ")
     };
     assert!(notes(40_000).ends_with("the instance's lease outlasted the fault."));
@@ -129,6 +131,6 @@ fn rule_is_listed_as_not_tested_only_if_the_application_uses_its_feature() {
     let concerns =
         |history: &History| judge(history, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
     let watches = vec![watch(1, 0, 0, 60_000, Ending::Cancelled)];
-    assert!(concerns(&History { watches, ..history(Kind::Kill) }));
+    assert!(concerns(&history(Kind::Kill).with_watches(watches)));
     assert!(!concerns(&history(Kind::Kill)));
 }

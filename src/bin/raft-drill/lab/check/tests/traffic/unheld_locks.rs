@@ -20,17 +20,17 @@ fn renewal(client: &str, lease: i64, at: Ms) -> Call {
 }
 
 fn name_key(history: &mut History, key: &str) {
-    for call in &mut history.calls {
+    for call in history.etcd.calls.edit() {
         call.key = key.into();
     }
 }
 
 #[test]
 fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refused() {
-    let mistake = || History {
-        calls: (23..60).map(|s| campaign(Method::Txn, 5, s * 1000, Ending::Refused)).collect(),
-        changes: vec![change("l/5", 5, 1000), change("l/5", 0, 15_000)],
-        ..history(Kind::WithholdKeepAlives)
+    let mistake = || {
+        history(Kind::WithholdKeepAlives)
+            .with_calls((23..60).map(|s| campaign(Method::Txn, 5, s * 1000, Ending::Refused)))
+            .with_changes(vec![change("l/5", 5, 1000), change("l/5", 0, 15_000)])
     };
     check(
         mistake,
@@ -38,14 +38,14 @@ fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refuse
         Fails,
         &[
             (Clean, "another contender holds the lock", |r| {
-                r.changes.push(change("l/6", 6, 24_000));
+                r.etcd.changes.push(change("l/6", 6, 24_000));
             }),
-            (Clean, "it gets a new lease within the timeout", |r| r.calls.truncate(10)),
+            (Clean, "it gets a new lease within the timeout", |r| r.etcd.calls.edit().truncate(10)),
             (Clean, "--leads is asked instead", |r| r.course.asks_leads = true),
             (Clean, "the key is its registration", |r| name_key(r, "services/a")),
             (Fails, "two clients want the single key", |r| {
                 name_key(r, "leader");
-                r.calls[1].client = "twin".into();
+                r.etcd.calls.edit()[1].client = "twin".into();
             }),
         ],
     );
@@ -54,7 +54,7 @@ fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refuse
 /// The key of lease 5 is first in the queue from 10 s on, and that of lease 6 waits behind it.
 fn queue(calls: Vec<Call>) -> History {
     let changes = vec![change("l/5", 5, 10_000), change("l/6", 6, 12_000)];
-    History { calls, changes, queues: [b"l/".to_vec()].into(), ..history(Kind::LoseReply) }
+    history(Kind::LoseReply).with_calls(calls).with_changes(changes).with_queues([b"l/".to_vec()])
 }
 
 #[test]
@@ -66,13 +66,13 @@ fn lab_reports_a_failed_lock_call_whose_leftover_key_blocks_other_clients() {
         Fails,
         &[
             (Clean, "its retry wins the lock", |r| {
-                r.calls.push(campaign(Method::Lock, 5, 11_000, Ending::Answered));
+                r.etcd.calls.push(campaign(Method::Lock, 5, 11_000, Ending::Answered));
             }),
-            (Clean, "it lets the lease expire", |r| r.calls[1] = renewal("", 5, 9000)),
-            (Clean, "nobody waits", |r| drop(r.changes.pop())),
+            (Clean, "it lets the lease expire", |r| r.etcd.calls.edit()[1] = renewal("", 5, 9000)),
+            (Clean, "nobody waits", |r| drop(r.etcd.changes.edit().pop())),
             (Warns, "it has read the queue", |r| {
                 let read = call(Method::Range, 11_000, 11_001, Ending::Answered);
-                r.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..read });
+                r.etcd.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..read });
             }),
         ],
     );
@@ -86,15 +86,19 @@ fn client_queued_behind_its_own_abandoned_lock_key_gets_a_warning() {
         Warns,
         &[
             (Clean, "it has tried to revoke the lease", |r| {
-                r.calls.push(Call {
+                r.etcd.calls.push(Call {
                     lease: 5,
                     ..call(Method::Revoke, 11_000, 11_001, Ending::Failed)
                 });
             }),
-            (Clean, "the key is another client's", |r| r.calls[0].client = "twin".into()),
-            (Clean, "the process has two contenders", |r| r.calls.push(renewal("", 5, 55_000))),
+            (Clean, "the key is another client's", |r| {
+                r.etcd.calls.edit()[0].client = "twin".into()
+            }),
+            (Clean, "the process has two contenders", |r| {
+                r.etcd.calls.push(renewal("", 5, 55_000))
+            }),
             (Clean, "the key expires within the timeout", |r| {
-                r.changes.push(change("l/5", 0, 33_000));
+                r.etcd.changes.push(change("l/5", 0, 33_000));
             }),
         ],
     );
