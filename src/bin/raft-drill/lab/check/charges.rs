@@ -121,7 +121,8 @@ fn is_superseded(finding: &Finding, course: &Course) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::{Fault, Kind};
+    use crate::lab::faults::table::Kind;
+    use crate::lab::history::fault::Fault;
     use crate::lab::history::traffic::Method;
     use clap::ValueEnum as _;
 

@@ -2,7 +2,7 @@
 
 use super::probes::{Failover, Lack, Writes};
 use super::wording::{seconds, thousands};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::ledger::Audit;
 

@@ -8,8 +8,8 @@ use super::probes::Inquiry;
 use crate::lab::etcd::rules::clock::Clock;
 use crate::lab::etcd::rules::leased_keys::{LeasedKeys, NOTICED_WITHIN};
 use crate::lab::etcd::rules::{Case, backoff_end};
-use crate::lab::faults::Fault;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::Change;
 

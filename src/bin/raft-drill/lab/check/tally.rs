@@ -3,8 +3,9 @@
 use super::finding::Rule;
 use crate::lab::etcd::rules::Case;
 use crate::lab::etcd::rules::leased_keys::NOTICED_WITHIN;
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Proof;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{Ms, Roster};
 use crate::lab::history::traffic::{Call, Ending, Method};
 use clap::ValueEnum as _;
@@ -160,30 +161,30 @@ impl Case<'_> {
     fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
         let (mut calls, mut watches) =
             (self.history.etcd.calls.iter(), self.history.etcd.watches.iter());
-        let (is_met, why) = match fault.kind {
-            Kind::Compact if self.history.etcd.watches.is_empty() => return None,
-            Kind::LoseReply if calls.clone().all(|call| call.write.is_none()) => return None,
-            Kind::WithholdKeepAlives if calls.clone().all(|call| call.lease == 0) => return None,
-            Kind::Compact => (
+        let (is_met, why) = match fault.kind.row().proof {
+            Proof::Watch if self.history.etcd.watches.is_empty() => return None,
+            Proof::Reply if calls.clone().all(|call| call.write.is_none()) => return None,
+            Proof::AnyLease if calls.clone().all(|call| call.lease == 0) => return None,
+            Proof::Watch => (
                 watches.any(|watch| {
                     watch.requested < fault.to && watch.ended >= fault.from
                         || watch.ending == Ending::Compacted && window.contains(&watch.ended)
                 }),
                 "no watch was open",
             ),
-            Kind::LoseReply => (
+            Proof::Reply => (
                 calls.any(|call| call.ending == Ending::ReplyLost && window.contains(&call.ended)),
                 "no client wrote",
             ),
-            Kind::LoseRequest => (
+            Proof::Request => (
                 self.history.etcd.lost_requests.contains_key(&fault.id),
                 "the instance did not write",
             ),
-            Kind::WithholdKeepAlives => (
+            Proof::AnyLease => (
                 self.history.etcd.lease_ends.values().any(|at| window.contains(at)),
                 "no lease ended",
             ),
-            Kind::Kill | Kind::Silent | Kind::ClientDelay => {
+            Proof::MemberUsed => {
                 let uses = |member, time: Range<Ms>| {
                     fault.concerns(member)
                         && time.start < fault.to
@@ -193,7 +194,7 @@ impl Case<'_> {
                     || watches.any(|watch| uses(watch.member, watch.requested..watch.ended));
                 (is_used, "no client used that member")
             }
-            Kind::FreezeInstance | Kind::CutOff | Kind::Isolate => {
+            Proof::OwnLease => {
                 let is_own = |client| self.history.instance_of(client) == fault.instance;
                 let renewals = calls.filter(|call| call.ttl_s > 0 && call.sent < fault.from);
                 let ends = renewals.filter(|call| is_own(&call.client)).map(|call| {
@@ -203,7 +204,7 @@ impl Case<'_> {
                 let is_beyond_lease = first_end.is_none_or(|end| end <= fault.to + NOTICED_WITHIN);
                 (is_beyond_lease, "the instance's lease outlasted the fault")
             }
-            _ => return None,
+            Proof::Injection => return None,
         };
         (!is_met).then_some(why)
     }

@@ -265,7 +265,8 @@ mod tests {
     use super::*;
     use crate::lab::check::standard::Standard;
     use crate::lab::check::tests::{call, history, read, watch};
-    use crate::lab::faults::{Fault, Kind};
+    use crate::lab::faults::table::Kind;
+    use crate::lab::history::fault::Fault;
     use crate::lab::history::traffic::{Ending, Method};
 
     fn busy() -> History {

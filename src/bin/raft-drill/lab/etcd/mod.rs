@@ -6,6 +6,7 @@ pub mod load;
 pub mod login;
 pub mod members;
 pub mod monitor;
+pub mod passage;
 pub mod proxy;
 pub mod rules;
 pub mod wire;

@@ -1,10 +1,11 @@
 //! Notices that the application has lost its leader for a reason outside the lab, such as a test's
 //! own kill, `docker stop` or `kubectl delete`.
 
-use super::{Fault, Kind};
+use super::table::Kind;
 use crate::lab::check::warm_up;
 use crate::lab::check::warm_up::Awaited;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{Answer, InstanceId, Ms, Roster};
 use std::time::Duration;
 

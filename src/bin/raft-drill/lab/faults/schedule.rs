@@ -1,7 +1,8 @@
 //! Plans the faults of a run. The seed determines each fault's position, target and duration
 //! independently, so a fault is played the same way in a subset of the scenario.
 
-use super::{DURATIONS, Group, Kind, Request};
+use super::table::{Aim, Effect, End, Group, Kind, Phase, Usual};
+use super::{DURATIONS, Request};
 use crate::lab::history::instance::{InstanceId, Ms};
 use clap::ValueEnum as _;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -19,30 +20,6 @@ const LOCK_RELEASED_WITHIN: Ms = 3000;
 /// The minimum planned duration of `withhold-keep-alives`. It exceeds the default session TTL of
 /// etcd's Go client, 60 s.
 const WITHHOLDING_MIN: Ms = 66_000;
-/// The faults that the scenario `usual` omits to save time. To a client, they look the same as
-/// faults that the scenario includes, or they need an operator's mistake.
-const RARE: [Kind; 8] = [
-    Kind::Freeze,
-    Kind::LoseDisk,
-    Kind::TransferLeadership,
-    Kind::OneWay,
-    Kind::Bridge,
-    Kind::PeerDelay,
-    Kind::ClientDelay,
-    Kind::DeleteKey,
-];
-/// The further faults that `usual` omits for several instances, to stay within three minutes. The
-/// remaining faults reveal the same mistakes of an election.
-const RARE_WITH_INSTANCES: [Kind; 8] = [
-    Kind::Stop,
-    Kind::Partition,
-    Kind::LoseQuorum,
-    Kind::Reset,
-    Kind::Silent,
-    Kind::WithholdKeepAlives,
-    Kind::ColdStart,
-    Kind::LoseRequest,
-];
 const TARGETS: [&str; 6] = ["leader", "follower", "busiest", "watched", "pinned", "all"];
 const INSTANCE_TARGETS: [&str; 2] = ["leader", "standby"];
 
@@ -77,9 +54,7 @@ impl Scenario {
     /// The faults for a lab with this many `instances`.
     pub fn steps_for(&self, instances: usize) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(move |step| {
-            instances < 2
-                || step.origin != Origin::Usual
-                || !RARE_WITH_INSTANCES.contains(&step.kind)
+            instances < 2 || step.origin != Origin::Usual || step.kind.row().usual == Usual::Always
         })
     }
 }
@@ -111,12 +86,12 @@ impl std::str::FromStr for Scenario {
 fn group(name: &str) -> Option<Vec<Step>> {
     let has = |kind: &&Kind| match name {
         "all" => true,
-        "usual" => !RARE.contains(kind),
-        "members" => kind.group() == Group::Members,
-        "network" => kind.group() == Group::Network,
-        "clients" => kind.group() == Group::Clients,
-        "protocol" => kind.group() == Group::Protocol,
-        "instances" => kind.group() == Group::Instances,
+        "usual" => kind.row().usual != Usual::Never,
+        "members" => kind.row().group == Group::Members,
+        "network" => kind.row().group == Group::Network,
+        "clients" => kind.row().group == Group::Clients,
+        "protocol" => kind.row().group == Group::Protocol,
+        "instances" => kind.row().group == Group::Instances,
         _ => false,
     };
     let of_standby: &[Kind] = match name {
@@ -189,7 +164,7 @@ fn check_target(kind: Kind, target: &str) -> Result<(), String> {
     } else if member_number(target).is_none() && !TARGETS.contains(&target) {
         let others = TARGETS.join(", ");
         Err(invalid(&format!("a member such as node1, or one of {others}")))
-    } else if kind.is_global() && target != "all" {
+    } else if kind.row().aim == Aim::All && target != "all" {
         Err("this fault affects all members, so it takes no target".to_owned())
     } else if kind.needs_member() && target == "all" {
         let why = "this fault needs one member as its target; to affect all members, use `outage` \
@@ -217,29 +192,6 @@ impl Step {
     }
 }
 
-/// The parts of a schedule, in their order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
-    /// The `compact` fault comes first, so that watches are disconnected before they have received
-    /// any event.
-    FirstCompaction,
-    /// The phase that disconnects the application's leader from the cluster. It comes early,
-    /// because two instances can lead at once only while the standby instance still has its lease.
-    LeaderCutOff,
-    Early,
-    Outage,
-    Standby,
-    /// Forces the standby instance to take over, to test whether earlier faults broke it. This
-    /// phase precedes `Withholding`, which would hide such damage by expiring all leases.
-    FirstTakeover,
-    Withholding,
-    Late,
-    ColdStart,
-    Silence,
-    Partition,
-    LastTakeover,
-}
-
 /// Chooses the order, targets and durations of a scenario's faults (`steps`). `limit` is the
 /// recovery timeout.
 pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Request> {
@@ -248,46 +200,41 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
         // Use a fixed algorithm, because `StdRng` may change its sequence between releases of rand.
         let fault_seed = seed.rotate_left(32) ^ (*kind as u64) << 16 ^ repetition;
         let mut random = Xoshiro256PlusPlus::seed_from_u64(fault_seed);
-        let phase = match kind {
-            Kind::Compact if repetition == 0 => Phase::FirstCompaction,
-            Kind::Outage => Phase::Outage,
-            Kind::WithholdKeepAlives => Phase::Withholding,
-            Kind::Silent => Phase::Silence,
-            Kind::Partition => Phase::Partition,
-            Kind::ColdStart => Phase::ColdStart,
+        let row = kind.row();
+        let phase = match row.phase {
             _ if target.as_deref() == Some("standby") => Phase::Standby,
-            Kind::CutOff => Phase::LeaderCutOff,
-            Kind::StopInstance | Kind::Isolate => Phase::Late,
-            Kind::KillInstance | Kind::FreezeInstance => {
-                let is_first = (*kind == Kind::KillInstance) == (seed % 2 == 1);
-                if is_first { Phase::FirstTakeover } else { Phase::LastTakeover }
+            Phase::FirstCompaction if repetition == 0 => Phase::FirstCompaction,
+            Phase::FirstCompaction | Phase::Any => {
+                [Phase::Early, Phase::Late][random.random_range(0..2_u8) as usize]
             }
-            _ => [Phase::Early, Phase::Late][random.random_range(0..2_u8) as usize],
+            Phase::Takeover if kind.keeps_instance_down() == (seed % 2 == 1) => {
+                Phase::FirstTakeover
+            }
+            Phase::Takeover => Phase::LastTakeover,
+            fixed => fixed,
         };
         let rank: (Phase, u32) = (phase, random.random());
         let member =
             ["leader", "leader", "busiest", "follower"][random.random_range(0..4_u8) as usize];
         let short = random.random_range(800..1600);
-        // Make the first kill outlast the recovery timeout, to expose a client that waits for its
-        // dead member.
-        let is_long_kill = *kind == Kind::Kill && repetition == 0;
+        let is_long = row.end == End::Long || row.end == End::LongFirst && repetition == 0;
         let withholding = WITHHOLDING_MIN.max(5 * limit);
-        let planned = match kind {
-            _ if is_long_kill => limit + OVERTIME,
-            Kind::Partition | Kind::Silent => limit + OVERTIME,
-            Kind::Outage => kind.default_duration().max(2 * limit),
-            Kind::ColdStart => kind.default_duration(),
-            Kind::WithholdKeepAlives => withholding,
-            _ if kind.has_goal() => (withholding + limit + OVERTIME).min(*DURATIONS.end()),
-            Kind::LoseReply | Kind::Compact => short + 800,
-            Kind::LoseRequest => LOCK_RELEASED_WITHIN,
-            Kind::LoseQuorum | Kind::Freeze | Kind::OneWay => short + LEADER_LOST_WITHIN,
-            _ => short.min(kind.default_duration()),
+        let planned = match row.end {
+            _ if is_long => limit + OVERTIME,
+            End::Short | End::Long | End::LongFirst => short,
+            End::Moment | End::Start => kind.default_duration(),
+            End::Traffic => short + 800,
+            End::Election => short + LEADER_LOST_WITHIN,
+            End::Release => LOCK_RELEASED_WITHIN,
+            End::Outage => kind.default_duration().max(2 * limit),
+            End::Expiry => withholding,
+            End::Takeover => (withholding + limit + OVERTIME).min(*DURATIONS.end()),
         };
-        let usual = match kind {
-            Kind::Partition => "watched",
-            _ if is_long_kill || *kind == Kind::Silent => "pinned",
-            _ if kind.needs_member() && *kind != Kind::TransferLeadership => member,
+        // A long fault hits the member on which a client depends.
+        let usual = match row.group {
+            Group::Network if is_long => "watched",
+            _ if is_long => "pinned",
+            _ if kind.needs_member() && row.effect != Effect::Request => member,
             _ => kind.default_target(),
         };
         let target = Some(target.as_deref().unwrap_or(usual).to_owned());
@@ -304,6 +251,7 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lab::faults::table::Need;
 
     fn planned(name: &str, seed: u64) -> Vec<Request> {
         let scenario: Scenario = name.parse().unwrap();
@@ -349,7 +297,11 @@ mod tests {
         let kinds = |name: &str, instances| {
             let scenario: Scenario = name.parse().unwrap();
             let kinds = scenario.steps_for(instances).map(|step| step.kind);
-            kinds.filter(|kind| !kind.ends_tokens()).map(Kind::name).collect::<Vec<_>>().join(" ")
+            kinds
+                .filter(|kind| kind.row().need != Need::Login)
+                .map(Kind::name)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         let short = "kill outage lose-reply compact kill-instance freeze-instance cut-off \
                      stop-instance isolate cut-off";

@@ -1,9 +1,10 @@
 //! The faults that hit one instance of the application: their targets, effects and ends.
 
-use super::{Fault, Kind};
+use super::table::Kind;
 use crate::lab::check::probes;
 use crate::lab::etcd::rules::{LockQueue, lock_queue};
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::instances::procfs;
 use crate::lab::instances::procfs::{Launch, Status};

@@ -1,7 +1,8 @@
 //! A running cluster, in which faults begin and end.
 
+use super::table::{Aim, Kind, Need};
 use super::targets::Strike;
-use super::{DURATIONS, Fault, Kind, Request, outside, targets};
+use super::{DURATIONS, Request, outside, targets};
 use crate::lab::check::wording::quoted;
 use crate::lab::etcd::login::Passwords;
 use crate::lab::etcd::members::Members;
@@ -10,6 +11,7 @@ use crate::lab::etcd::rules::lock_keys;
 use crate::lab::etcd::wire::LOGIN;
 use crate::lab::etcd::{login, monitor};
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::Call;
 use crate::lab::instances::compose::Containers;
@@ -106,7 +108,7 @@ impl Testbed {
         if kind.hits_instance() {
             return targets::obstacle(kind, self.stage.history().roster);
         }
-        (kind.ends_tokens() && self.passwords.is_none())
+        (kind.row().need == Need::Login && self.passwords.is_none())
             .then_some("faults that invalidate tokens need --login")
     }
 
@@ -171,7 +173,7 @@ impl Testbed {
 
     /// Resolves `target` to a member's index, or to `None` for the target `all`.
     async fn resolve(&self, target: &str, kind: Kind) -> Result<Option<usize>, String> {
-        let size = if kind.needs_voter() { self.stage.voters } else { self.stage.size };
+        let size = if kind.row().aim == Aim::Voter { self.stage.voters } else { self.stage.size };
         let most =
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
         let (busiest, watched, pinned) = {
@@ -231,7 +233,7 @@ impl Testbed {
                  `lose-quorum`"
             ));
         }
-        if member.is_some() && kind.is_global() {
+        if member.is_some() && kind.row().aim == Aim::All {
             return Err(format!("the fault {name} affects all members, so it takes no target"));
         }
         // Wipe a disk only while all members are ready. Otherwise it may hold one of the last
@@ -268,7 +270,7 @@ impl Testbed {
         // Do not activate a fault that invalidates auth tokens yet: `begin` does so once the tokens
         // are invalid. Otherwise a client that reconnects and logs in could get a token that is
         // about to be invalidated.
-        if !kind.ends_tokens() {
+        if kind.row().need != Need::Login {
             self.activate(&fault);
         }
         Ok(fault)
@@ -377,7 +379,7 @@ impl Testbed {
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
             (Kind::DeleteKey, ..) => self.delete_keys(fault).await?,
-            (kind, _, Some(passwords)) if kind.ends_tokens() => {
+            (kind, _, Some(passwords)) if kind.row().need == Need::Login => {
                 self.ask("/etcdserverpb.Auth/UserChangePassword", &passwords.renewal()).await?;
                 self.await_followers().await;
                 self.activate(fault);

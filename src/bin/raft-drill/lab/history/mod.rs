@@ -2,6 +2,7 @@
 //! later answer erases an earlier one.
 
 pub mod etcd;
+pub mod fault;
 pub mod instance;
 pub mod ledger;
 pub mod log;
@@ -11,8 +12,9 @@ pub mod times;
 pub mod traffic;
 
 use crate::lab::check::finding::Finding;
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::{Action, Kind};
 use crate::lab::history::etcd::{Etcd, Process};
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{
     Answer, Instance, InstanceId, Life, Ms, Period, Question, Roster,
 };
@@ -20,10 +22,7 @@ use crate::lab::history::ledger::Ledger;
 use crate::lab::history::log::Log;
 use crate::lab::history::times::Times;
 use crate::lab::history::traffic::{Call, Keys, Watch};
-use serde::Serialize;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -188,10 +187,10 @@ impl History {
         self.faults.iter().filter(|fault| fault.hits(id)).any(|fault| {
             let is_killed = began <= fault.from && (!fault.ended || exited <= fault.to);
             let is_cold = (fault.from..fault.to + limit).contains(&began) && !was_served;
-            match fault.kind {
-                Kind::KillInstance | Kind::StopInstance => is_killed,
-                Kind::ColdStart => is_killed || is_cold,
-                _ => false,
+            match fault.kind.action() {
+                Some(Action::Kill | Action::Stop) => is_killed,
+                Some(Action::Restart) => is_killed || is_cold,
+                Some(Action::Freeze | Action::Isolate) | None => false,
             }
         })
     }

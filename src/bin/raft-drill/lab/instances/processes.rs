@@ -1,7 +1,9 @@
 //! Keeps one instance of the command running.
 
 use super::command::{Application, Launcher, failure};
-use crate::lab::faults::{Fault, Kind, outside};
+use crate::lab::faults::outside;
+use crate::lab::faults::table::Kind;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::run::ending::Ending;
 use rustix::process::Signal;

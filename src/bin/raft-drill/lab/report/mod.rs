@@ -15,9 +15,9 @@ use crate::lab::check::proof;
 use crate::lab::check::verdict::{Outcome, Verdict};
 use crate::lab::check::wording::{quoted, seconds};
 use crate::lab::etcd::rules::{Recovery, fault_at};
-use crate::lab::faults::Fault;
 use crate::lab::history::History;
 use crate::lab::history::etcd::Process;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::report::secrets::output;
 use chrono::{DateTime, Local, SecondsFormat};
@@ -392,7 +392,7 @@ mod tests {
     use crate::lab::check::standard::Standard;
     use crate::lab::check::tests::{call, history, read};
     use crate::lab::check::verdict::decide;
-    use crate::lab::faults::Kind;
+    use crate::lab::faults::table::Kind;
     use crate::lab::history::traffic::{Call, Ending, Method};
 
     #[test]

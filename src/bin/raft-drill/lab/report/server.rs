@@ -5,9 +5,11 @@ use crate::lab::check::standard::Standard;
 use crate::lab::check::{probes, verdict, warm_up};
 use crate::lab::etcd::load::Load;
 use crate::lab::etcd::rules::processes;
+use crate::lab::faults::table::{Aim, Kind};
 use crate::lab::faults::testbed::Testbed;
-use crate::lab::faults::{Fault, Kind, Request, outside};
+use crate::lab::faults::{Request, outside};
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::run::waiting;
 use crate::lab::workload::Workload;
@@ -193,7 +195,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
     };
     let kind = |kind: &Kind| {
         json!({
-            "name": kind, "group": kind.group(), "help": kind.help(), "global": kind.is_global(),
+            "name": kind, "group": kind.row().group, "help": kind.help(), "global": kind.row().aim == Aim::All,
             "duration_ms": kind.default_duration(),
         })
     };

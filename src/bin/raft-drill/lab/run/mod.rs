@@ -10,9 +10,10 @@ pub mod waiting;
 use crate::lab::check::verdict;
 use crate::lab::check::verdict::{Outcome, Verdict};
 use crate::lab::etcd::changer;
+use crate::lab::faults::schedule;
 use crate::lab::faults::schedule::{Origin, Scenario, Step};
+use crate::lab::faults::table::{Kind, Need};
 use crate::lab::faults::testbed::Testbed;
-use crate::lab::faults::{Kind, schedule};
 use crate::lab::history::History;
 use crate::lab::history::instance::InstanceId;
 use crate::lab::instances::command::{Application, Launcher};
@@ -279,12 +280,12 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
     let mut skipped = None;
     for step in scenario.steps_for(instances) {
         let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
-        let lacks_caller = stands_alone && step.kind.needs_caller();
+        let lacks_caller = stands_alone && step.kind.row().need != Need::Nothing;
         let obstacle = (testbed.obstacle(step.kind))
             .or(lacks_standby.then_some("a fault that targets a standby needs two instances"))
             .or(lacks_caller.then_some("the application never called the cluster"));
         first_obstacle = first_obstacle.or(obstacle);
-        let is_unused = step.kind.ends_tokens()
+        let is_unused = step.kind.row().need == Need::Login
             || step.kind.hits_instance() && instances < 2
             || step.kind == Kind::Isolate
             || lacks_caller;

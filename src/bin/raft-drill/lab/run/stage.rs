@@ -1,9 +1,11 @@
 //! The state that all tasks of a lab share.
 
-use crate::lab::faults;
-use crate::lab::faults::{Fault, Hop, Kind};
+use crate::lab::etcd::passage;
+use crate::lab::etcd::passage::Hop;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::etcd::Etcd;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::instances::procfs::Launch;
 use crate::lab::report::secrets;
@@ -98,7 +100,7 @@ impl Stage {
                 && process
                     .is_some_and(|at| self.history().etcd.processes[at].instance == fault.instance)
         };
-        faults::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
+        passage::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
     }
 
     /// Applies `judge` to the history so far, as if the run ended now. The judge runs on a thread

@@ -152,7 +152,8 @@ fn reader(history: &History, now: Ms) -> Result<InstanceId, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::{Fault, Kind};
+    use crate::lab::faults::table::Kind;
+    use crate::lab::history::fault::Fault;
     use crate::lab::history::instance::Instance;
     use crate::lab::history::ledger::Fate;
     use crate::lab::run::stage::Stage;

@@ -1,7 +1,8 @@
 //! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
 
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Action;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{Answer, Instance, InstanceId, Life, Ms, Period, Roster};
 use crate::lab::history::times::Times;
 use std::ops::Range;
@@ -34,22 +35,18 @@ impl Conduct {
     }
 
     fn new(history: &History, id: InstanceId, instance: &Instance, end: Ms) -> Self {
-        let faults_of = |kind| {
-            history
-                .faults
-                .iter()
-                .filter(move |fault| fault.kind == kind && fault.instance == Some(id))
-        };
+        let faults = || history.faults.iter().filter(|fault| fault.hits(id));
+        let freezes = || faults().filter(|fault| fault.kind.action() == Some(Action::Freeze));
         let lifetime = |life: &Life| life.began..life.ended.map_or(end, |at| at.min(end));
         let running: Times = instance.lives.iter().map(lifetime).collect();
         let time = |fault: &Fault| fault.from..fault.to.min(end);
-        let frozen: Times = faults_of(Kind::FreezeInstance).map(time).collect();
+        let frozen: Times = freezes().map(time).collect();
         // Ignore answers while the whole instance is frozen, because a probe may read a stale file.
         // Answers stay valid if some of its processes keep running.
-        let full_freezes = || faults_of(Kind::FreezeInstance).filter(|fault| !fault.has_survivors);
+        let full_freezes = || freezes().filter(|fault| !fault.has_survivors);
         let acting = running.without(&full_freezes().map(time).collect());
         let doubtful = full_freezes().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
-        let cut_off = faults_of(Kind::CutOff).chain(faults_of(Kind::Isolate)).map(time).collect();
+        let cut_off = faults().filter(|fault| fault.kind.cuts_off()).map(time).collect();
         let starting = starts(history, instance).collect();
 
         let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);

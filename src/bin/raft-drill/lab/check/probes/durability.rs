@@ -3,8 +3,8 @@
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::thousands;
 use crate::lab::etcd::rules::fault_at;
-use crate::lab::faults::Fault;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::ledger::{Entry, Fate};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,8 @@
 use super::readiness::are_standbys_ready;
 use super::{Gap, Inquiry, OVERLAP_MAX, Takeover};
 use crate::lab::etcd::rules::locks::{Tenure, locks};
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Kind;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{Answer, InstanceId, Ms};
 use crate::lab::history::times::Times;
 use std::ops::Range;

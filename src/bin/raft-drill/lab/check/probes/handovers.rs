@@ -4,7 +4,8 @@ use super::Inquiry;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::{quoted, seconds};
 use crate::lab::etcd::rules::leased_keys::{LeasedKey, NOTICED_WITHIN};
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Action;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{InstanceId, Ms};
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ impl<'r> Inquiry<'_, 'r> {
         let windows = self.case.windows().filter(|_| self.case.history.needs_failover());
         let warning = |(fault, window): (&Fault, Range<Ms>)| {
             let old = self.sole_leader(fault.from)?;
-            if fault.kind == Kind::StopInstance && fault.hits(old) {
+            if fault.kind.action() == Some(Action::Stop) && fault.hits(old) {
                 self.unreleased(old, fault.from..self.successor(old, &window)?.0)
             } else {
                 self.needless(old, fault, &window)

@@ -17,7 +17,7 @@ mod readiness;
 use super::Judgement;
 use crate::lab::etcd::rules::Case;
 use crate::lab::etcd::rules::leased_keys::LeasedKeys;
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::instance::{Answers, InstanceId, Ms};
 use crate::lab::history::times::Times;
 use conduct::Conduct;

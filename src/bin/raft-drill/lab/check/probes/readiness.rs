@@ -6,7 +6,7 @@ use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
 use crate::lab::etcd::rules::fault_at;
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::instance::{Instance, InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;

@@ -5,8 +5,9 @@ use super::probes::{failover, hit, leads};
 use crate::lab::check::standard::Standard;
 use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
 use crate::lab::check::verdict::{Outcome, decide};
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Answer::{No, Yes};
 
 /// A label, an edit, the expected outcome, and a part of the expected reason.

@@ -11,9 +11,10 @@ mod warm_up;
 
 use super::finding::Rule;
 use super::judge;
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::etcd::Process;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
 

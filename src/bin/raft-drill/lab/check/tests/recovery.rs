@@ -6,7 +6,7 @@ use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::recovery::{harm, is_pending};
 use crate::lab::etcd::rules::{lock_keys, processes};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::traffic::{Call, Ending, Method, Write};

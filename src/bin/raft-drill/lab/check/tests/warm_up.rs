@@ -5,7 +5,7 @@ use super::{history, process, put, read, watch};
 use crate::lab::check::finding::Rule;
 use crate::lab::check::judge;
 use crate::lab::check::warm_up::{Awaited, awaited};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::etcd::Process;
 use crate::lab::history::instance::Answer::{No, Yes};

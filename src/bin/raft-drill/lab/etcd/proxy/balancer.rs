@@ -1,7 +1,7 @@
 //! One endpoint for all members, like a TCP load balancer with health checks.
 
 use super::{BACKOFF, Route, relay};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::etcd::Role;
 use crate::lab::run::stage::Stage;
 use crate::shared::cluster::port::Port;

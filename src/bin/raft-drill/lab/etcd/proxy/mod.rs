@@ -4,8 +4,10 @@ pub mod balancer;
 pub mod owner;
 pub mod tls;
 
+use super::passage::Hop;
 use super::wire::Tap;
-use crate::lab::faults::{Fault, Hop, Kind};
+use crate::lab::faults::table::Kind;
+use crate::lab::history::fault::Fault;
 use crate::lab::run::stage::Stage;
 use crate::shared::cluster::port::Port;
 use std::collections::VecDeque;

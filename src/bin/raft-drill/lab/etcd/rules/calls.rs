@@ -4,7 +4,7 @@ use super::{Case, backoff_end, is_login, key_pattern};
 use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
-use crate::lab::faults::Fault;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use super::{Case, fault_at};
 use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,7 +9,7 @@ use super::{Case, fault_at, key_pattern};
 use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::{quoted, seconds};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Action;
 use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Change, Ending, directory};
@@ -139,7 +139,8 @@ impl Case<'_> {
         // For a frozen holder, start the grace period when it resumes: it cannot detect the loss
         // earlier.
         let freeze = fault_at(self.history, loss).filter(|fault| {
-            fault.kind == Kind::FreezeInstance && fault.instance == self.history.instance_of(client)
+            fault.kind.action() == Some(Action::Freeze)
+                && fault.instance == self.history.instance_of(client)
         });
         freeze.map_or(loss, |fault| fault.to.max(loss)) + GRACE
             ..self.exit_after(client, old.start.at)

@@ -24,9 +24,10 @@ pub mod work;
 mod writes;
 
 use crate::lab::check::probes;
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::etcd::Process;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{InstanceId, Ms, Roster};
 use crate::lab::history::times::Times;
 use crate::lab::history::traffic::{Call, Ending, Method, directory};

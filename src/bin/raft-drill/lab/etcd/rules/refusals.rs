@@ -8,7 +8,7 @@ use super::{Case, Recovery, backoff_end};
 use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
-use crate::lab::faults::Fault;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Method};
 use crate::shared::cluster::processes::member_name;

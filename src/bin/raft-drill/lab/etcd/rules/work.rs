@@ -10,7 +10,7 @@ use super::{Case, fault_at, key_pattern};
 use crate::lab::check::Judgement;
 use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::wording::seconds;
-use crate::lab::faults::Fault;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@ use super::messages::{Messages, Payload};
 use super::piece::{Headers, Part, header};
 use super::requests::{conclude, describe, hash};
 use crate::lab::etcd::login::{AUTH_ENABLE, AUTHENTICATE};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Connection, Ending, Keys, Method, Watch, Write};
 use crate::lab::history::{History, LAB};

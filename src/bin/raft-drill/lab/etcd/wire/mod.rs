@@ -13,7 +13,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::traffic::Connection;
 use crate::lab::run::stage::Stage;
 use bytes::BytesMut;

@@ -1,8 +1,9 @@
 //! Tests that `Tap` parses a connection however its bytes are split, and forwards them unchanged.
 
 use super::Tap;
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Kind;
 use crate::lab::history::etcd::Process;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::{Instance, InstanceId};
 use crate::lab::history::traffic::{Call, Ending, Method};
 use crate::lab::run::stage::Stage;

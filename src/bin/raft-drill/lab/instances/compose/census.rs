@@ -116,7 +116,8 @@ impl Container {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::{Fault, Kind};
+    use crate::lab::faults::table::Kind;
+    use crate::lab::history::fault::Fault;
     use crate::lab::history::instance::Instance;
     use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Runs the user's commands inside the container of an instance, as docker runs a health check.
 
 use super::containers::Containers;
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::instance::InstanceId;
 use crate::shared::docker;
 use futures_util::future::join_all;

@@ -5,7 +5,7 @@ use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, check, history, process, put, read, watch};
 use crate::lab::etcd::rules::Recovery;
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Keys, Method, Watch};

@@ -4,7 +4,7 @@ use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, history, process, put};
 use crate::lab::etcd::rules::{LockQueue, lock_queue};
-use crate::lab::faults::Kind;
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
 use crate::lab::history::instance::{InstanceId, Ms};
 use crate::lab::history::traffic::{Call, Ending, Keys, Method, Write};

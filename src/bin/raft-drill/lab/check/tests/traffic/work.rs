@@ -3,8 +3,9 @@
 use crate::lab::check::finding::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, history, put, read};
-use crate::lab::faults::{Fault, Kind};
+use crate::lab::faults::table::Kind;
 use crate::lab::history::History;
+use crate::lab::history::fault::Fault;
 use crate::lab::history::instance::Ms;
 use crate::lab::history::traffic::{Call, Ending, Method};
 use std::ops::Range;
@@ -27,7 +28,7 @@ fn block(history: &mut History, renewed: Ms) {
     let renewal = call(Method::KeepAlive, renewed, renewed, Ending::Answered);
     history.etcd.calls.push(Call { lease: 1, ttl_s: 30, ..renewal });
     *history.etcd.changes.edit() = vec![change("l/x", 1, 9900)];
-    history.etcd.queues = [b"l/".to_vec()];
+    history.etcd.queues = [b"l/".to_vec()].into();
 }
 
 fn by_twin(call: Call) -> Call {
@@ -133,7 +134,7 @@ fn lab_reports_a_busy_lock_that_no_client_acquires_again_after_a_fault() {
             ..call(Method::KeepAlive, 59_000, 59_000, Ending::Answered)
         };
         let calls = vec![renewal, call(Method::Lock, 10_000, 10_001, Ending::Failed)];
-        let queues = [b"l/".to_vec()].into();
+        let queues = [b"l/".to_vec()];
         let mut history =
             history(Kind::Reset).with_calls(calls).with_queues(queues).with_changes(Vec::new());
         hold(&mut history, 0..10);

@@ -1,0 +1,99 @@
+//! A fault that has begun.
+
+use super::instance::{InstanceId, Ms};
+use crate::lab::faults::table::Kind;
+use crate::shared::cluster::processes::member_name;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub struct Fault {
+    /// The fault's index in `History::faults`.
+    pub id: usize,
+    pub kind: Kind,
+    /// The index of the target member. `None` if the fault targets all members or an instance.
+    pub member: Option<usize>,
+    pub instance: Option<InstanceId>,
+    /// The target as the request has named it, such as `standby`.
+    pub aim: Option<String>,
+    pub delay: Duration,
+    /// The duration, if the user has given one.
+    pub duration: Option<Ms>,
+    pub from: Ms,
+    /// The planned end while the fault is active, and the actual end afterwards.
+    pub to: Ms,
+    pub ended: bool,
+    /// Whether some processes of the frozen instance keep running.
+    pub has_survivors: bool,
+    /// What the fault achieved, or why it failed.
+    pub note: String,
+    /// Whether the lab could not carry out the fault.
+    pub has_failed: bool,
+}
+
+impl Fault {
+    /// A fault without a target that has just begun.
+    pub fn new(id: usize, kind: Kind, from: Ms, duration: Ms) -> Self {
+        Self {
+            id,
+            kind,
+            member: None,
+            instance: None,
+            aim: None,
+            delay: Duration::ZERO,
+            duration: None,
+            from,
+            to: from + duration,
+            ended: false,
+            has_survivors: false,
+            note: String::new(),
+            has_failed: false,
+        }
+    }
+
+    pub fn concerns(&self, member: usize) -> bool {
+        !self.kind.has_goal() && self.member.is_none_or(|target| target == member)
+    }
+
+    /// Whether the fault lasts until it has had its effect, because the user gave no duration.
+    pub fn awaits_goal(&self) -> bool {
+        self.kind.has_goal() && self.duration.is_none()
+    }
+
+    pub fn hits(&self, id: InstanceId) -> bool {
+        self.instance == Some(id)
+    }
+
+    /// The target's name in the syntax of a request, such as `node2` or `2`.
+    pub fn target(&self) -> Option<String> {
+        self.member.map(member_name).or(self.instance.map(InstanceId::number))
+    }
+
+    pub fn title(&self) -> String {
+        let kind = self.kind.name();
+        match (self.member, self.instance) {
+            (Some(member), _) => format!("{kind} {}", member_name(member)),
+            (_, Some(id)) if self.kind == Kind::Outside => format!("outside fault of {id}"),
+            (_, Some(id)) if kind.ends_with("-instance") => format!("{kind} {}", id.number()),
+            (_, Some(id)) => format!("{kind} {id}"),
+            (None, None) => kind,
+        }
+    }
+
+    /// The fault's JSON representation in the lab's API.
+    pub fn json(&self) -> Value {
+        json!({
+            "id": self.id, "kind": self.kind, "target": self.target().as_deref().unwrap_or("all"),
+            "instance": self.instance, "title": self.title(), "from_ms": self.from,
+            "to_ms": self.to, "ended": self.ended, "note": self.note,
+        })
+    }
+}
+
+#[cfg(test)]
+impl Fault {
+    pub fn sample(kind: Kind, member: Option<usize>, from: Ms, to: Ms) -> Self {
+        let delay = Duration::from_millis(100);
+        Self { member, delay, ended: true, ..Self::new(0, kind, from, to - from) }
+    }
+}
