@@ -1,8 +1,6 @@
 //! What the lab has seen of its cluster, and of the traffic to that cluster.
 
-use super::instance::{InstanceId, Ms};
-use super::log::Log;
-use super::traffic::{Call, Change, Connection, Keys, Watch};
+use super::{Call, Change, Connection, InstanceId, Keys, Log, Ms, Watch};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -38,6 +36,8 @@ pub struct Etcd {
     pub watches: Log<Watch>,
     /// The connections that the proxy accepted while no member could serve them, by process.
     pub turned_away: Log<(usize, Range<Ms>)>,
+    /// The times in which the proxy kept a new connection waiting for long.
+    pub holds: Vec<Range<Ms>>,
     /// The TTL of each live lease, as last returned to a client.
     pub ttls_s: BTreeMap<i64, i64>,
     /// The prefixes under which clients queue for a lock or an election.

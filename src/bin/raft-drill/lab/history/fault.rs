@@ -1,12 +1,12 @@
 //! A fault that has begun.
 
-use super::instance::{InstanceId, Ms};
-use crate::lab::faults::table::Kind;
-use crate::shared::cluster::processes::member_name;
+use super::{InstanceId, Ms, member_name};
+use crate::lab::faults::Kind;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {
     /// The fault's index in `History::faults`.
     pub id: usize,
@@ -16,6 +16,7 @@ pub struct Fault {
     pub instance: Option<InstanceId>,
     /// The target as the request has named it, such as `standby`.
     pub aim: Option<String>,
+    pub cue: Cue,
     pub delay: Duration,
     /// The duration, if the user has given one.
     pub duration: Option<Ms>,
@@ -31,6 +32,21 @@ pub struct Fault {
     pub has_failed: bool,
 }
 
+/// The part that a fault of an instance plays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cue {
+    #[default]
+    Plain,
+    /// The fault hits the known leader of several instances.
+    Leader,
+    /// No leader is known, so the fault lasts at least this long.
+    Turn(Ms),
+    /// The fault kills the leader, only so that the next one can hit a successor.
+    Opening,
+    /// The fault hits a successor while it takes over.
+    Successor,
+}
+
 impl Fault {
     /// A fault without a target that has just begun.
     pub fn new(id: usize, kind: Kind, from: Ms, duration: Ms) -> Self {
@@ -40,6 +56,7 @@ impl Fault {
             member: None,
             instance: None,
             aim: None,
+            cue: Cue::Plain,
             delay: Duration::ZERO,
             duration: None,
             from,
@@ -58,6 +75,12 @@ impl Fault {
     /// Whether the fault lasts until it has had its effect, because the user gave no duration.
     pub fn awaits_goal(&self) -> bool {
         self.kind.has_goal() && self.duration.is_none()
+    }
+
+    /// Whether the fault is one of a pair that deposes two instances in a row. No application is
+    /// expected to replace both within the time for one.
+    pub fn is_paired(&self) -> bool {
+        matches!(self.cue, Cue::Opening | Cue::Successor)
     }
 
     pub fn hits(&self, id: InstanceId) -> bool {

@@ -1,6 +1,6 @@
 //! The application's instances, and what each has answered to `--ready` and `--leads`.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ pub const NUMBER_VARIABLE: &str = "LAB_INSTANCE";
 const LATE_BY: Ms = 1000;
 
 /// The number of an instance, from 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct InstanceId(usize);
 
 impl InstanceId {
@@ -45,7 +45,7 @@ impl fmt::Display for InstanceId {
 }
 
 /// How the lab knows which instance a process belongs to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Roster {
     /// The whole application counts as one instance, which has no number in reports.
     #[default]
@@ -60,22 +60,24 @@ pub enum Roster {
     Discovered,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Instance {
+    /// The name of the instance's service, if it has one.
+    pub name: Option<String>,
     /// Each run of the instance, oldest first. Only the last run may still be in progress.
     pub lives: Vec<Life>,
-    /// When the instance's container last exited by itself.
+    /// When the instance last exited by itself, if its restart is up to somebody else.
     pub crashed: Option<Ms>,
-    /// Since when the container has kept exiting without any fault, once the lab has given it up.
+    /// Since when the instance has kept exiting without any fault, once the lab has given it up.
     pub crash_loop: Option<Ms>,
-    /// The exit code of a container that stays down, unless the end of a fault starts it.
+    /// The exit code of an instance that stays down, unless the end of a fault starts it.
     pub final_exit: Option<i64>,
     pub ready: Answers,
     pub leads: Answers,
 }
 
 /// The time from one start of an instance to its exit.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Life {
     pub began: Ms,
     /// When the cluster first served a call of the instance after this start.
@@ -124,7 +126,7 @@ pub enum Question {
     Leads,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     Yes,
     No,
@@ -133,7 +135,7 @@ pub enum Answer {
 }
 
 /// A sequence of consecutive probes that got the same answer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Period {
     pub answer: Answer,
     /// The start and end time of the first probe in this period.
@@ -146,7 +148,7 @@ pub struct Period {
 }
 
 /// All answers of one instance to one probe.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Answers {
     pub periods: Vec<Period>,
     /// How long a successful probe took shortly before the first fault.

@@ -1,46 +1,53 @@
 //! What a run has seen, as plain data. An entry is added when its subject begins or ends, and no
 //! later answer erases an earlier one.
 
-pub mod etcd;
-pub mod fault;
-pub mod instance;
-pub mod ledger;
-pub mod log;
+mod etcd;
+mod fault;
+mod instance;
+mod ledger;
+mod log;
 #[cfg(test)]
 mod samples;
-pub mod times;
-pub mod traffic;
+mod times;
+mod traffic;
 
-use crate::lab::check::finding::Finding;
-use crate::lab::faults::table::{Action, Kind};
-use crate::lab::history::etcd::{Etcd, Process};
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{
-    Answer, Instance, InstanceId, Life, Ms, Period, Question, Roster,
-};
-use crate::lab::history::ledger::Ledger;
-use crate::lab::history::log::Log;
-use crate::lab::history::times::Times;
-use crate::lab::history::traffic::{Call, Keys, Watch};
+use crate::lab::check::Finding;
+use crate::lab::faults::{Action, Kind};
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The memory limit for the recorded calls, watches, events and changes of a run.
+pub use crate::shared::cluster::processes::member_name;
+pub use etcd::{Election, Etcd, Process, Role};
+pub use fault::{Cue, Fault};
+pub use instance::{
+    Answer, Answers, Instance, InstanceId, Life, Ms, NUMBER_VARIABLE, Period, Question, Roster,
+};
+pub use ledger::{Entry, Ledger, Listing, Number, Read, Refusal};
+pub use log::Log;
+pub use times::Times;
+pub use traffic::{Call, Change, Connection, Ending, Keys, Method, Watch, Write, directory};
+
+/// The memory limit for the history of a run.
 const BYTES_MAX: usize = 512 << 20;
 
-const TOO_MUCH: &str = "the recorded traffic exceeded the lab's limit of 512 MiB: lower the load";
+const TOO_MUCH: &str = "the history exceeded the lab's limit of 512 MiB: lower the load";
 
 /// A new connection may wait this long for the proxy to identify its process. A longer wait can
 /// exceed a client's deadline.
 const HOLD_MAX: Ms = 500;
 
+/// Instances share the writes if, within this time, the acknowledging instance changes
+/// [`CHANGES_MIN`] times. A handover changes it only once.
+const SHARED_WITHIN: Ms = 3000;
+const CHANGES_MIN: usize = 3;
+
 /// The client name given to the lab's own load and to probes. Their calls are not recorded.
 pub const LAB: &str = "the lab";
 
 /// A copy of a history is cheap, because it shares all that grows with the load.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct History {
     /// The wall-clock time at which the lab started. All `Ms` times are relative to it.
     pub began: Option<SystemTime>,
@@ -51,30 +58,40 @@ pub struct History {
     pub instances: Vec<Instance>,
     /// All faults, ordered by start time. A fault's id is its index.
     pub faults: Vec<Fault>,
+    /// The report saves the ledger apart, because it is large and has no secrets.
+    #[serde(skip_serializing)]
     pub ledger: Ledger,
     /// The latest lines of the application's output.
-    pub output: Log<(Ms, Arc<str>)>,
-    /// The times in which the lab itself kept the application waiting for longer than `HOLD_MAX`.
-    pub holds: Vec<Range<Ms>>,
+    pub output: Log<(Ms, String)>,
+    /// The times in which the lab itself stood still, as on a busy host.
+    pub stalls: Vec<Range<Ms>>,
+    #[serde(skip)]
     pub etcd: Etcd,
     /// Why the history is incomplete, if it is. The run is then inconclusive.
+    #[serde(skip_deserializing)]
     pub blind_spot: Option<&'static str>,
+    #[serde(skip)]
     pub bytes: usize,
 }
 
 /// The options of a run, and the outcome of its command and schedule.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Course {
     /// The number of faults in the schedule.
     pub planned: usize,
     /// The faults of the scenario that this lab cannot play, and why.
+    #[serde(skip_deserializing)]
     pub omitted: Vec<(Kind, &'static str)>,
     /// The first omitted fault that the user has asked for by its name.
+    #[serde(skip_deserializing)]
     pub skipped: Option<(Kind, &'static str)>,
-    pub has_containers: bool,
-    /// Whether the lab has started containers that reach only each other.
-    pub runs_closed_copy: bool,
+    /// What to tell a user whose instances never call the cluster, unless the usual words fit.
+    pub silence: Option<String>,
+    /// The end of the reason, if the instances do not come up.
+    pub start_advice: String,
+    /// Whether the first fault waits a while for a call, although the probes succeed without one.
+    pub expects_calls: bool,
     pub needs_login: bool,
     pub asks_ready: bool,
     pub asks_leads: bool,
@@ -91,6 +108,7 @@ pub struct Course {
     pub crashes: Vec<Ms>,
     /// Findings that were proved between faults. They are saved because the next fault may hide
     /// them.
+    #[serde(skip)]
     pub findings: Vec<Finding>,
     /// How the command, `--ready` or `--verify` failed.
     pub failure: Option<String>,
@@ -152,12 +170,16 @@ impl History {
         self.roster == Roster::Started && self.needs_failover()
     }
 
+    /// Whether reports leave the cluster out.
+    pub fn ignores_cluster(&self) -> bool {
+        self.may_stand_alone() && !self.has_traffic()
+    }
+
     /// Whether the application has led or taken a write, and has never called the cluster. Such an
     /// application is judged by its probes alone.
     pub fn stands_alone(&self) -> bool {
         let has_led = |instance: &Instance| instance.leads.first_yes(0).is_some();
-        self.may_stand_alone()
-            && !self.has_traffic()
+        self.ignores_cluster()
             && (self.instances.iter().any(has_led) || self.ledger.has_served_since(0))
     }
 
@@ -169,12 +191,13 @@ impl History {
         if needs_call { life.served } else { Some(life.began) }
     }
 
-    /// A sentence on the first container that its restart policy has left down.
+    /// A sentence on the first instance that its restart policy has left down.
     pub fn final_exit(&self) -> Option<String> {
         let (id, code) = self.numbered().find_map(|(id, found)| Some((id, found.final_exit?)))?;
+        let name = self.name_of(id);
         Some(format!(
-            "{id} exited with the code {code}, and its restart policy leaves it down; if the exit \
-             is intended, give the service `restart: always`, or give --restart"
+            "{name} exited with the code {code}, and its restart policy leaves it down; if the \
+             exit is intended, give the service `restart: always`, or give --restart"
         ))
     }
 
@@ -195,10 +218,10 @@ impl History {
         })
     }
 
-    /// The running instances that lead at `now`, the likeliest first.
+    /// The running instances that act as leaders at `now`.
     ///
     /// With `--leads`, these say yes, and the latest claim comes first, because it holds the lock.
-    /// Otherwise they have just acknowledged a write. Of several, the faults take each in turn.
+    /// Otherwise they have just acknowledged a write, which shows a leader only if it is alone.
     pub fn leaders(&self, now: Ms) -> Vec<InstanceId> {
         let running = self.numbered().filter(|(_, instance)| instance.is_running());
         if self.course.asks_leads {
@@ -209,15 +232,54 @@ impl History {
             return leaders.into_iter().map(|(id, _)| id).collect();
         }
         let acknowledgers = self.ledger.acknowledgers(now);
-        let mut leaders: Vec<_> =
-            running.map(|(id, _)| id).filter(|id| acknowledgers.contains(id)).collect();
-        leaders.sort_by_key(|id| self.faults.iter().rposition(|fault| fault.hits(*id)));
-        leaders
+        running.map(|(id, _)| id).filter(|id| acknowledgers.contains(id)).collect()
+    }
+
+    /// Whether several instances acknowledge side by side, although no fault is in effect.
+    pub fn is_shared(&self) -> bool {
+        let starts = std::iter::once(0).chain(self.faults.iter().map(|fault| fault.to));
+        let ends = self.faults.iter().map(|fault| fault.from).chain([self.end]);
+        starts.zip(ends).any(|(healed, end)| {
+            let recent = self.ledger.acknowledged(end.saturating_sub(SHARED_WITHIN));
+            let calm = recent.take_while(|entry| entry.ended <= end).filter(|it| it.sent >= healed);
+            let instances = calm.map(|entry| entry.instance);
+            instances.clone().zip(instances.skip(1)).filter(|(a, b)| a != b).count() >= CHANGES_MIN
+        })
+    }
+
+    /// The times in which the application could serve: the lab ran, and so did the cluster, if the
+    /// application uses it.
+    pub fn available(&self) -> Times {
+        let times = |spans: &[Range<Ms>]| spans.iter().cloned().collect::<Times>();
+        if self.stands_alone() {
+            return Times::from(0..Ms::MAX).without(&times(&self.stalls));
+        }
+        times(&self.etcd.serving).without(&times(&self.etcd.holds))
+    }
+
+    pub fn fault_times(&self, is_wanted: impl Fn(&Fault) -> bool) -> Times {
+        let faults = self.faults.iter().filter(|fault| is_wanted(fault));
+        faults.map(|fault| fault.from..fault.to).collect()
     }
 
     /// The instance's name in reports.
     pub fn name_of(&self, id: InstanceId) -> String {
-        if self.roster == Roster::Whole { "the application".to_owned() } else { id.to_string() }
+        match self.instances.get(id.index()).and_then(|instance| instance.name.clone()) {
+            Some(name) => name,
+            None if self.roster == Roster::Whole => "the application".to_owned(),
+            None => id.to_string(),
+        }
+    }
+
+    /// The name of the service that `fault` hits, if it has one.
+    pub fn service_of(&self, fault: &Fault) -> Option<&str> {
+        self.instances.get(fault.instance?.index())?.name.as_deref()
+    }
+
+    /// Names `fault` in a sentence, as in "fault 3, isolate instance 2 (db2)".
+    pub fn mention(&self, fault: &Fault) -> String {
+        let service = self.service_of(fault).map_or_default(|name| format!(" ({name})"));
+        format!("fault {}, {}{service}", fault.id + 1, fault.title())
     }
 
     /// Assigns the process at `index` to an application instance, and marks that instance as
@@ -281,19 +343,15 @@ impl History {
 
     pub fn add_hold(&mut self, time: Range<Ms>) {
         if time.end - time.start > HOLD_MAX && self.admits(size_of::<Range<Ms>>()) {
-            self.holds.push(time);
+            self.etcd.holds.push(time);
         }
     }
 
-    /// Ends the run at `now`, and records all open calls and watches as ending then. The cluster
-    /// counts as unavailable while the proxy held a connection, so that no client is blamed for it.
+    /// Ends the run at `now`, and records all open calls and watches as ending then.
     pub fn close(&mut self, now: Ms) {
         if self.end == 0 {
             self.end = now;
         }
-        let [serving, holds] =
-            [&self.etcd.serving, &self.holds].map(|spans| spans.iter().cloned().collect::<Times>());
-        self.etcd.serving = serving.without(&holds).spans().collect();
         for call in std::mem::take(&mut self.etcd.open_calls).into_values() {
             self.add_call(Call { ended: now, ..call });
         }
@@ -342,10 +400,15 @@ impl History {
     }
 }
 
+/// The latest fault that began at or before `at`.
+pub fn fault_at(history: &History, at: Ms) -> Option<&Fault> {
+    history.faults[..history.faults.partition_point(|fault| fault.from <= at)].last()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::history::etcd::Process;
+    use crate::lab::history::Process;
 
     #[test]
     fn lab_assigns_a_free_instance_number_to_a_client_that_declares_none() {
@@ -418,8 +481,7 @@ mod tests {
         let mut history = History::default().with_serving(vec![0..4000, 5000..9000]);
         history.add_hold(1000..1500);
         history.add_hold(6000..8800);
-        history.close(9000);
-        assert_eq!(history.etcd.serving, [0..4000, 5000..6000, 8800..9000]);
+        assert!(history.available().spans().eq([0..4000, 5000..6000, 8800..9000]));
     }
 
     #[test]

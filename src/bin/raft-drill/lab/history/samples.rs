@@ -1,11 +1,21 @@
 //! Builds histories for tests.
 
-use super::History;
-use super::instance::Ms;
-use super::traffic::{Call, Change, Keys, Watch};
+use super::{Call, Change, History, Keys, Ms, Watch};
 use std::ops::Range;
 
 impl History {
+    pub fn calls(&mut self) -> &mut Vec<Call> {
+        self.etcd.calls.edit()
+    }
+
+    pub fn changes(&mut self) -> &mut Vec<Change> {
+        self.etcd.changes.edit()
+    }
+
+    pub fn watches(&mut self) -> &mut Vec<Watch> {
+        self.etcd.watches.edit()
+    }
+
     pub fn with_calls(mut self, all: impl IntoIterator<Item = Call>) -> Self {
         self.etcd.calls = all.into_iter().collect();
         self

@@ -1,6 +1,6 @@
 //! Sets of time spans, with union, intersection and difference.
 
-use super::instance::Ms;
+use super::Ms;
 use std::ops::Range;
 
 /// Spans of time that are in order, not empty, and do not touch.
@@ -57,6 +57,29 @@ impl Times {
         self.0.iter().map(|span| span.end - span.start).sum()
     }
 
+    /// How much of `time` these spans cover.
+    pub fn during(&self, time: Range<Ms>) -> Ms {
+        self.within(&time).length()
+    }
+
+    /// The time at which `length` of these spans have passed since `from`.
+    pub fn after(&self, from: Ms, mut length: Ms) -> Option<Ms> {
+        self.within(&(from..Ms::MAX)).spans().find_map(|span| {
+            let at = Some(span.start + length).filter(|at| *at <= span.end);
+            length = length.saturating_sub(span.end - span.start);
+            at
+        })
+    }
+
+    /// The latest time from which more than `length` of these spans lie before `end`.
+    pub fn rewind(&self, end: Ms, mut length: Ms) -> Option<Ms> {
+        self.within(&(0..end)).spans().rev().find_map(|span| {
+            let at = span.end.checked_sub(length + 1).filter(|at| *at >= span.start);
+            length = length.saturating_sub(span.end - span.start);
+            at
+        })
+    }
+
     pub fn contains(&self, at: Ms) -> bool {
         self.within(&(at..at + 1)).length() > 0
     }
@@ -78,6 +101,9 @@ mod tests {
             assert_eq!(left.and(&right), of_bits(left_bits & right_bits));
             assert_eq!(left.without(&right), of_bits(left_bits & !right_bits));
             assert_eq!(Times::union([&left, &right]), of_bits(left_bits | right_bits));
+            assert_eq!(left.after(1, 2), (1..7).find(|at| left.during(1..*at) == 2));
+            let is_beyond_two = |at: &Ms| left.within(&(*at..5)).length() > 2;
+            assert_eq!(left.rewind(5, 2), (0..5).rfind(is_beyond_two));
             assert_eq!(
                 (left.length(), left.contains(2)),
                 (left_bits.count_ones().into(), left_bits & 4 != 0)

@@ -1,7 +1,6 @@
 //! The calls and watches of clients, and the changes of keys, as the lab records them.
 
-use super::instance::Ms;
-use super::log::Log;
+use super::{Log, Ms};
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Default)]

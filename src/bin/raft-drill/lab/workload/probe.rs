@@ -1,10 +1,9 @@
 //! A command or URL by which the lab asks an instance, and the polling of `--ready` and `--leads`.
 
 use super::request;
-use crate::lab::history::instance::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Question};
-use crate::lab::history::ledger::{Number, WRITE_VARIABLE};
-use crate::lab::instances::command::{Launcher, variables};
-use crate::lab::instances::compose::exec;
+use crate::lab::history::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Number, Question};
+use crate::lab::instances::command::{WRITE_VARIABLE, printed, variables};
+use crate::lab::instances::{Instances, Launcher, command};
 use http::{Method, StatusCode, Uri};
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -25,9 +24,6 @@ const HEALTH_CHECK_WITHIN: Ms = 30_000;
 /// 56), an expired `timeout` (124), a command that the shell cannot run (126, 127), and SIGKILL
 /// (137).
 const SILENT_CODES: [i32; 8] = [7, 28, 52, 56, 124, 126, 127, 137];
-/// A command in a container runs this many times less often, because each `docker exec` takes about
-/// 50 ms of CPU time.
-const EXEC_COST: u32 = 3;
 /// The host of a URL that names none.
 const OWN_HOST: &str = "localhost";
 
@@ -37,8 +33,16 @@ pub enum Probe {
     Url(String),
     /// A shell script, for which exit code 0 means yes.
     Script(String),
-    /// The health check of the instance's container.
+    /// The instance's own health check.
     HealthCheck,
+}
+
+/// The way by which a probe reaches an instance.
+pub struct Prober {
+    pub launcher: Launcher,
+    pub instances: Arc<dyn Instances>,
+    /// A command runs this many times less often than a URL is asked.
+    pub command_cost: u32,
 }
 
 /// `text` as a whole URL, if it is meant as one. `:8000/leader` is short for that port of
@@ -53,7 +57,7 @@ fn as_url(text: &str) -> Option<String> {
 }
 
 fn expand(template: &str, id: InstanceId, number: Option<Number>) -> Option<Uri> {
-    let text = exec::expand(template, &variables(id, number));
+    let text = command::expand(template, &variables(id, number));
     let url: Uri =
         text.parse().ok().filter(|_| !text.contains(['{', '}']) || text.contains('?'))?;
     let (host, authority) = (url.host()?, url.authority()?.as_str());
@@ -96,9 +100,8 @@ impl Probe {
     }
 
     /// The time from one run of the probe to the next, if that is `usual` for a cheap probe.
-    pub fn interval(&self, launcher: &Launcher, usual: Duration) -> Duration {
-        let is_exec = launcher.entrance.is_some() && !matches!(self, Self::Url(_));
-        if is_exec { EXEC_COST * usual } else { usual }
+    pub fn interval(&self, prober: &Prober, usual: Duration) -> Duration {
+        if matches!(self, Self::Url(_)) { usual } else { prober.command_cost * usual }
     }
 
     pub fn is_one_url(&self) -> bool {
@@ -114,20 +117,21 @@ impl Probe {
     }
 
     /// Runs the probe once. Returns the answer, and its description for reports.
-    async fn ask(&self, launcher: &Launcher, id: InstanceId, within: Ms) -> (Answer, String) {
+    async fn ask(&self, prober: &Prober, id: InstanceId, within: Ms) -> (Answer, String) {
+        let Prober { launcher, instances, .. } = prober;
         let within = Duration::from_millis(within);
         let asking = async {
             match self {
                 Self::Script(script) => {
-                    launcher.probe(launcher.script(script, id, None)?).await.map(of_exit)
+                    instances.run(launcher, id, script, None).await.map(|it| of_exit(it.status))
                 }
                 Self::HealthCheck => {
-                    let entrance = launcher.entrance.as_ref().ok_or("there is no container")?;
-                    launcher.probe(entrance.health_check(id)?).await.map(of_exit)
+                    instances.check_health(launcher, id).await.map(|it| of_exit(it.status))
                 }
                 Self::Url(_) => {
                     let url = self.url(id).ok_or(format!("the URL of {id} is not valid"))?;
-                    let response = request::send(launcher, id, (Method::GET, &url, String::new()));
+                    let response =
+                        request::send(&**instances, id, (Method::GET, &url, String::new()));
                     Ok(of_status(response.await?.status()))
                 }
             }
@@ -143,23 +147,26 @@ impl Probe {
     /// A URL gets the number as its body too.
     pub async fn call(
         &self,
-        launcher: &Launcher,
+        prober: &Prober,
         id: InstanceId,
         method: Method,
         number: Option<Number>,
         within: Ms,
     ) -> Result<Vec<u8>, String> {
+        let Prober { launcher, instances, .. } = prober;
         let within = Duration::from_millis(within);
         let calling = async {
             let template = match self {
-                Self::Script(script) => return launcher.capture(script, id, number).await,
+                Self::Script(script) => {
+                    return printed(instances.run(launcher, id, script, number).await?);
+                }
                 Self::Url(template) => template,
                 Self::HealthCheck => return Err("is a health check".to_owned()),
             };
             let url = expand(template, id, number).ok_or("has no valid URL")?;
             let body = number.map_or_default(|number| number.to_string());
             let silence = |why| format!("gave no answer: {why}");
-            let response = request::send(launcher, id, (method, &url, body)).await;
+            let response = request::send(&**instances, id, (method, &url, body)).await;
             let response = response.map_err(silence)?;
             match of_status(response.status()) {
                 (Answer::Yes, _) => request::body(response).await.map_err(silence),
@@ -170,8 +177,8 @@ impl Probe {
     }
 
     /// Asks instance `id` until the end of the run, and records its answers.
-    pub async fn follow(self, question: Question, id: InstanceId, launcher: Arc<Launcher>) {
-        let stage = &launcher.stage;
+    pub async fn follow(self, question: Question, id: InstanceId, prober: Arc<Prober>) {
+        let stage = &prober.launcher.stage;
         let first_time = match self {
             Self::Script(_) if question == Question::Ready => FIRST_PASS_WITHIN,
             Self::HealthCheck => HEALTH_CHECK_WITHIN,
@@ -180,8 +187,8 @@ impl Probe {
         while stage.history().end == 0 {
             let usual = stage.history().instances[id.index()].answers(question).usual_time;
             let within = usual.map_or(first_time, |usual| ANSWER_WITHIN + 2 * usual);
-            let (asked, next) = (stage.now(), Instant::now() + self.interval(&launcher, INTERVAL));
-            let (answer, wording) = self.ask(&launcher, id, within).await;
+            let (asked, next) = (stage.now(), Instant::now() + self.interval(&prober, INTERVAL));
+            let (answer, wording) = self.ask(&prober, id, within).await;
             stage.history().add_answer(id, question, asked..stage.now(), answer, wording);
             sleep_until(next.max(Instant::now() + PAUSE_MIN)).await;
         }
@@ -209,28 +216,40 @@ fn of_status(status: StatusCode) -> (Answer, String) {
 }
 
 #[cfg(test)]
+impl Prober {
+    /// Reaches one instance on this host.
+    pub fn sample(environment: command::Environment) -> Self {
+        use crate::lab::history::Instance;
+        use crate::lab::instances::Subject;
+        use crate::lab::instances::Terms;
+        let stage = Arc::new(crate::lab::run::Stage::new(3, 0, true));
+        stage.history().instances = vec![Instance::default()];
+        let terms = Terms { limit: 0, has_schedule: true, is_quiet: true };
+        let instances = Subject::External.instances(&stage, terms);
+        Self {
+            launcher: Launcher { stage, environment, is_quiet: true },
+            instances,
+            command_cost: 1,
+        }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::history::instance::Answer::{No, Silence, Yes};
-    use crate::lab::run::stage::Stage;
+    use crate::lab::history::Answer::{No, Silence, Yes};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     const WITHIN: Ms = 60_000;
 
-    fn launcher() -> Launcher {
-        let environment = vec![("ETCD_ENDPOINTS", "here".to_owned())];
-        Launcher {
-            stage: Stage::new(3, 0, true).into(),
-            environment,
-            entrance: None,
-            is_quiet: true,
-        }
+    fn prober() -> Prober {
+        Prober::sample(vec![("ETCD_ENDPOINTS", "here".to_owned())])
     }
 
     #[tokio::test]
     async fn http_status_of_a_probe_url_is_read_as_yes_no_or_no_answer() {
-        let (launcher, second) = (launcher(), InstanceId::from_index(1));
+        let (prober, second) = (prober(), InstanceId::from_index(1));
         for (response, expected) in [
             ("HTTP/1.1 204 OK", Yes),
             ("HTTP/1.0 503 No", No),
@@ -248,14 +267,14 @@ mod tests {
                 stream.write_all(format!("{response}\r\n\r\n").as_bytes()).await.unwrap();
                 stream
             };
-            let ((answer, _), _stream) = tokio::join!(probe.ask(&launcher, second, WITHIN), serve);
+            let ((answer, _), _stream) = tokio::join!(probe.ask(&prober, second, WITHIN), serve);
             assert_eq!(answer, expected, "{response}");
         }
     }
 
     #[tokio::test]
     async fn exit_code_of_a_probe_script_is_read_as_yes_no_or_no_answer() {
-        let launcher = launcher();
+        let prober = prober();
         for (script, within, expected) in [
             (r#"test "$ETCD_ENDPOINTS $LAB_INSTANCE" = "here 1""#, WITHIN, Yes),
             ("exit 1", WITHIN, No),
@@ -266,18 +285,14 @@ mod tests {
             ("sleep 600", 50, Silence),
         ] {
             let probe: Probe = script.parse().unwrap();
-            assert_eq!(
-                probe.ask(&launcher, InstanceId::FIRST, within).await.0,
-                expected,
-                "{script}"
-            );
+            assert_eq!(probe.ask(&prober, InstanceId::FIRST, within).await.0, expected, "{script}");
         }
-        assert!(launcher.stage.callers().probes.is_empty());
+        assert!(prober.launcher.stage.callers().probes.is_empty());
     }
 
     #[tokio::test]
     async fn write_url_gets_the_number_in_its_path_and_body_and_needs_a_status_of_2xx() {
-        let launcher = launcher();
+        let prober = prober();
         for (status, is_acknowledged) in [(201, true), (302, false), (503, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}/${{LAB_NUMBER}}", listener.local_addr().unwrap());
@@ -290,17 +305,22 @@ mod tests {
                 assert!(request.starts_with(b"POST /42 HTTP/1.1"));
                 stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\n").as_bytes()).await.unwrap();
             };
-            let call = probe.call(&launcher, InstanceId::FIRST, Method::POST, Some(42), WITHIN);
+            let call = probe.call(&prober, InstanceId::FIRST, Method::POST, Some(42), WITHIN);
             assert_eq!(tokio::join!(call, serve).0.is_ok(), is_acknowledged, "{status}");
         }
     }
 
     #[tokio::test]
     async fn output_of_a_script_is_returned_whole_or_not_at_all() {
-        let launcher = launcher();
-        let long = launcher.capture("head -c 1000000 /dev/zero", InstanceId::FIRST, None).await;
+        let prober = prober();
+        let call = async |script: &str| {
+            Probe::Script(script.into())
+                .call(&prober, InstanceId::FIRST, Method::GET, None, WITHIN)
+                .await
+        };
+        let long = call("head -c 1000000 /dev/zero").await;
         assert_eq!(long.map(|output| output.len()), Ok(1_000_000));
-        let endless = launcher.capture("yes 1", InstanceId::FIRST, None).await;
+        let endless = call("yes 1").await;
         assert_eq!(endless, Err("printed more than 16 MiB".to_owned()));
     }
 

@@ -1,7 +1,7 @@
 //! Sends the HTTP request of a probe, as its URL describes it.
 
-use crate::lab::history::instance::InstanceId;
-use crate::lab::instances::command::Launcher;
+use crate::lab::history::InstanceId;
+use crate::lab::instances::Instances;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http::{Method, Request, Response, Uri, header};
@@ -13,14 +13,13 @@ use raft_node::net::dial::describe;
 use raft_node::net::tls::Dialling;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// Sends a request to the instance `id`, on a connection of its own. Returns once the response's
 /// head has arrived, because its body may never end.
 pub async fn send(
-    launcher: &Launcher,
+    instances: &dyn Instances,
     id: InstanceId,
     (method, url, body): (Method, &Uri, String),
 ) -> Result<Response<Incoming>, String> {
@@ -29,7 +28,7 @@ pub async fn send(
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
     let response = async {
-        let stream = connect(launcher, id, host, port).await?;
+        let stream = instances.dial(id, host, port).await?;
         stream.set_nodelay(true)?;
         if is_https {
             // Skip verification, because an application under test usually has a self-signed
@@ -60,22 +59,6 @@ fn request(method: Method, url: &Uri, body: String) -> http::Result<Request<Full
         request = request.header(header::AUTHORIZATION, format!("Basic {encoded}"));
     }
     request.header(header::HOST, host).body(Full::new(body.into()))
-}
-
-/// A container is dialled from within its own network.
-async fn connect(
-    launcher: &Launcher,
-    id: InstanceId,
-    host: &str,
-    port: u16,
-) -> io::Result<TcpStream> {
-    let Some(entrance) = &launcher.entrance else { return TcpStream::connect((host, port)).await };
-    let pipe = entrance.containers.dial(id, host, port).await.map_err(io::Error::other)?;
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let near = TcpStream::connect(listener.local_addr()?).await?;
-    // The splice outlives the request, so that the instance sees a close and not a reset.
-    tokio::spawn(pipe.splice(listener.accept().await?.0));
-    Ok(near)
 }
 
 /// The connection closes once the request's future, or else the response, is dropped.
