@@ -3,9 +3,7 @@
 //! The rule is a single sum, so that a user can predict it. The lab does not guess which lease
 //! belongs to the election, because a wrong guess blames a correct program.
 
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::Method;
+use crate::lab::history::{History, Method, Ms};
 use std::collections::BTreeSet;
 
 /// The least time that is allowed for a lease. It covers an election that expires by the instances'
@@ -32,7 +30,7 @@ pub fn allowance(history: &History, limit: Ms) -> Ms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::history::traffic::Call;
+    use crate::lab::history::Call;
 
     #[test]
     fn allowance_is_the_recovery_timeout_plus_the_longest_lease_but_at_least_30_s() {

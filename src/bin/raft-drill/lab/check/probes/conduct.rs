@@ -1,15 +1,19 @@
 //! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
 
-use crate::lab::faults::table::Action;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{Answer, Instance, InstanceId, Life, Ms, Period, Roster};
-use crate::lab::history::times::Times;
+use crate::lab::check::Audit;
+use crate::lab::check::audit::Duty;
+use crate::lab::faults::{Action, Kind};
+use crate::lab::history::{
+    Answer, Fault, History, Instance, InstanceId, Life, Ms, Period, Roster, Times,
+};
 use std::ops::Range;
 
 /// For this long after a freeze, an instance's claim to lead is ignored: it cannot know yet that it
 /// was frozen.
 const THAW_GRACE: Ms = 1000;
+
+/// An instance still serves if its acknowledgements or its claims to lead pause for this long.
+const SERVING_GAP_MAX: Ms = 3000;
 
 pub struct Conduct {
     pub running: Times,
@@ -27,6 +31,8 @@ pub struct Conduct {
     pub proved_leading: Times,
     /// The times in which the instance reported that it does not lead, or could not act.
     pub not_leading: Times,
+    /// The times between acknowledgements of the instance that follow each other closely.
+    pub acknowledging: Times,
 }
 
 impl Conduct {
@@ -64,6 +70,7 @@ impl Conduct {
             leading: acting.and(&said(Answer::Yes)).without(&backdated(history, instance)),
             proved_leading: proved.collect::<Times>().without(&doubtful),
             not_leading: Times::union([&said(Answer::No), &unable]),
+            acknowledging: acknowledging(history, id, end),
             running,
             frozen,
             acting,
@@ -96,4 +103,42 @@ pub fn starts(history: &History, instance: &Instance) -> impl Iterator<Item = Ra
     let usual = first.and_then(|life| Some(up(life)? - life.began)).unwrap_or_default();
     let start = move |life: &Life| life.began..up(life).unwrap_or(Ms::MAX).min(life.began + usual);
     instance.lives.iter().skip(1).map(start)
+}
+
+/// The last span has no end if it reaches the `end` of the run, after which the lab sends no write.
+fn acknowledging(history: &History, id: InstanceId, end: Ms) -> Times {
+    let own = history.ledger.acknowledged(0).filter(|entry| entry.instance == id);
+    let joined: Times = own.map(|entry| entry.ended..entry.ended + SERVING_GAP_MAX).collect();
+    let trim = |span: Range<Ms>| {
+        span.start..if span.end > end { Ms::MAX } else { span.end - SERVING_GAP_MAX }
+    };
+    joined.spans().map(trim).collect()
+}
+
+/// The times in which the application could serve, and no fault withheld keep-alives or watches.
+pub fn service(history: &History) -> Times {
+    let withholds = |kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact);
+    history.available().without(&history.fault_times(|fault| withholds(fault.kind)))
+}
+
+/// Judges the reads. `limit` is the recovery timeout.
+///
+/// A sole leader must have all writes whatever happens to the other instances. Instances that share
+/// the writes can catch up only while all of them run and reach each other.
+pub fn audit(history: &History, limit: Ms) -> Audit {
+    let (service, is_shared, end) = (service(history), history.is_shared(), history.end);
+    let duty = |((id, _), conduct): ((InstanceId, _), Conduct)| {
+        let matters = |other: InstanceId| is_shared || other == id;
+        let faults = history.fault_times(|fault| fault.instance.is_some_and(matters));
+        let others = history.numbered().filter(|(other, _)| matters(*other));
+        let starts = others.flat_map(|(_, instance)| starts(history, instance)).collect();
+        let last = conduct.proved_leading.spans().next_back();
+        let leads_on = last
+            .filter(|last| last.end + SERVING_GAP_MAX > end && conduct.leading.contains(end - 1));
+        let leading = conduct.proved_leading.spans().chain(leads_on.map(|last| last.end..Ms::MAX));
+        let serving = leading.chain(conduct.acknowledging.spans()).collect();
+        Duty { serving, clock: service.without(&faults).without(&starts) }
+    };
+    let duties: Vec<_> = history.numbered().zip(Conduct::of_all(history, end)).map(duty).collect();
+    Audit::new(history, &duties, limit)
 }

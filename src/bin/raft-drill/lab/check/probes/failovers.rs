@@ -2,11 +2,10 @@
 
 use super::readiness::are_standbys_ready;
 use super::{Gap, Inquiry, OVERLAP_MAX, Takeover};
+use crate::lab::check::{Finding, Rule, seconds};
 use crate::lab::etcd::rules::locks::{Tenure, locks};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{Answer, InstanceId, Ms};
-use crate::lab::history::times::Times;
+use crate::lab::faults::Kind;
+use crate::lab::history::{Answer, Cue, Fault, InstanceId, Ms, Times};
 use std::ops::Range;
 
 /// An instance's state at a fault is read from this long before it, because the fault affects a
@@ -27,11 +26,19 @@ pub struct Failover {
     pub lack: Option<Lack>,
 }
 
+/// A fault of an instance, while no leader was known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    pub fault: usize,
+    /// Whether another instance acknowledged a write in the second half of the fault.
+    pub is_survived: bool,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
-    /// Nothing shows that the instance was the leader.
-    Leader,
     Standby,
+    /// The old leader still led at the end of its fault.
+    Deposition,
     Successor,
     /// Nothing shows that the old leader stopped its work.
     Abdication,
@@ -40,14 +47,11 @@ pub enum Lack {
 impl Lack {
     pub fn describe(self) -> &'static str {
         match self {
-            Self::Leader => {
-                "several instances acknowledged, so the leader is unknown; give --leads"
-            }
             Self::Standby => "no standby was ready",
-            Self::Successor => "no other instance took over",
+            Self::Deposition | Self::Successor => "no other instance took over",
             Self::Abdication => {
-                "the old leader may have worked on beside its successor; let --leads answer \
-                 without waiting for the cluster, or give --write and --read"
+                "the old leader may have worked on beside its successor; let --leads answer at \
+                 once in any state, or give --write and --read"
             }
         }
     }
@@ -59,21 +63,48 @@ impl Inquiry<'_, '_> {
         windows.filter_map(|(fault, window)| self.failover(fault, &window)).collect()
     }
 
+    pub fn turns(&self) -> Vec<Turn> {
+        let history = self.case.history;
+        let turn = |fault: &Fault| {
+            let late = fault.from.midpoint(fault.to);
+            let mut during =
+                history.ledger.acknowledged(late).take_while(|it| it.ended <= fault.to);
+            let is_survived = during.any(|entry| entry.sent >= late && !fault.hits(entry.instance));
+            Turn { fault: fault.id, is_survived }
+        };
+        let is_turn = |fault: &&Fault| {
+            let is_blind = matches!(fault.cue, Cue::Turn(_)) || fault.kind == Kind::Outside;
+            is_blind && self.is_shared && self.election(fault.from).is_none()
+        };
+        history.faults.iter().filter(is_turn).map(turn).collect()
+    }
+
     /// A failover is tested if a standby was ready, a successor took over, and the old leader is
-    /// known to have stopped. Returns `None` for a fault that did not depose the leader.
+    /// known to have stopped. Returns `None` for a fault that is not known to have hit the leader.
     fn failover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Failover> {
-        let deposes = fault.kind.has_goal() || fault.kind == Kind::DeleteKey;
-        let old = fault.instance.filter(|id| deposes && self.may_have_led(*id, fault))?;
+        let deposes = fault.kind.has_goal() && !fault.is_paired() || fault.kind == Kind::DeleteKey;
+        let old = fault.instance.filter(|id| deposes && self.has_led(*id, fault.from))?;
         let successor = self.successor(old, window).map(|(at, _)| at);
         let lack = match successor {
-            None if self.is_hidden(old, window) => Some(Lack::Leader),
             _ if !self.has_standby(old, fault.from) => Some(Lack::Standby),
+            None if self.has_led(old, fault.to) => Some(Lack::Deposition),
             None => Some(Lack::Successor),
             Some(at) => (!self.has_stopped(old, fault, at)).then_some(Lack::Abdication),
         };
         let time = successor.map_or_else(|| self.longest_vacancy(window), |at| fault.from..at);
         let took_while_served = self.service.within(&time).length();
         Some(Failover { fault: fault.id, took: time.end - time.start, took_while_served, lack })
+    }
+
+    /// `leader-stayed`: a leader outlasts a fault that was to last until a takeover.
+    pub fn leader_stayed(&self, failover: &Failover) -> Option<Finding> {
+        let (history, fault) = (self.case.history, &self.case.history.faults[failover.fault]);
+        let what = format!("The leader still led after {}.", seconds(fault.to - fault.from));
+        let name = history.name_of(fault.instance?);
+        let finding = Finding::without_call(Rule::LeaderStayed, &name, fault.from, what);
+        let doubt = Some("the application may be designed to keep that leader");
+        (failover.lack == Some(Lack::Deposition) && fault.awaits_goal())
+            .then_some(Finding { doubt, ..finding })
     }
 
     /// The instances that led just before `at`.
@@ -86,18 +117,20 @@ impl Inquiry<'_, '_> {
         history.numbered().map(|(id, _)| id).filter(led).collect()
     }
 
-    /// The one instance that is known to have led just before `at`.
+    /// The one instance that is known to have led just before `at`. If the instances share the
+    /// writes, only a lock can tell.
     pub fn sole_leader(&self, at: Ms) -> Option<InstanceId> {
         match self.leaders_before(at)[..] {
+            _ if self.is_shared => Some(self.election(at)?[0].1),
             [only] => Some(only),
-            _ if self.is_shared(at) => Some(self.election(at)?[0].1),
             _ => None,
         }
     }
 
-    /// Whether the instances share the writes, so that an acknowledgement does not show a leader.
-    fn is_shared(&self, at: Ms) -> bool {
-        !self.case.history.course.asks_leads && self.leaders_before(at).len() > 1
+    /// Whether `id` is known to have led just before `at`, alone or not.
+    fn has_led(&self, id: InstanceId, at: Ms) -> bool {
+        self.leaders_before(at).contains(&id)
+            && (!self.is_shared || self.sole_leader(at) == Some(id))
     }
 
     /// The tenures of the lock that elects the leader at `at`, each with its instance, from the
@@ -122,24 +155,6 @@ impl Inquiry<'_, '_> {
         )
     }
 
-    /// Whether `id` may have led when `fault` hit it. If the instances share the writes, only a
-    /// lock can tell.
-    fn may_have_led(&self, id: InstanceId, fault: &Fault) -> bool {
-        if !self.is_shared(fault.from) {
-            return self.leaders_before(fault.from).contains(&id);
-        }
-        fault.aim.as_deref() != Some("standby")
-            && self.election(fault.from).is_none_or(|tenures| tenures[0].1 == id)
-    }
-
-    /// Whether a takeover from `old` could not be seen: the instances share the writes without a
-    /// lock, and the others may have gone on forwarding them to `old`.
-    fn is_hidden(&self, old: InstanceId, window: &Range<Ms>) -> bool {
-        self.is_shared(window.start)
-            && self.election(window.start).is_none()
-            && self.gone_at(old, window).is_none()
-    }
-
     /// The first moment of `time` at which the instance was dead or wholly frozen.
     pub fn gone_at(&self, id: InstanceId, time: &Range<Ms>) -> Option<Ms> {
         let gone = Times::from(time.clone()).without(&self.conducts[id.index()].acting);
@@ -150,28 +165,21 @@ impl Inquiry<'_, '_> {
     pub fn successor(&self, old: InstanceId, window: &Range<Ms>) -> Option<(Ms, InstanceId)> {
         let ledger = &self.case.history.ledger;
         let is_successor = |(at, id): &(Ms, InstanceId)| window.contains(at) && *id != old;
+        let acknowledged = |since| ledger.acknowledged(since).map(|it| (it.ended, it.instance));
         if self.case.history.course.asks_leads {
             self.new_leaderships(window).filter(is_successor).min()
-        } else if !self.is_shared(window.start) {
-            ledger.acknowledgements(window.start).filter(is_successor).min()
-        } else if let Some(tenures) = self.election(window.start) {
-            let (elected, id) = tenures.into_iter().find(is_successor)?;
-            let acknowledged = ledger.acknowledgements(elected).map(|(at, _)| (at, id));
-            acknowledged.filter(is_successor).min()
+        } else if self.is_shared {
+            let (elected, id) = self.election(window.start)?.into_iter().find(is_successor)?;
+            acknowledged(elected).next().map(|(at, _)| (at, id)).filter(is_successor)
         } else {
-            let sent = ledger.sent_since(self.gone_at(old, window)?).iter();
-            let served = sent.filter_map(|entry| Some((entry.acknowledged()?, entry.instance)));
-            served.filter(is_successor).min()
+            acknowledged(window.start).take_while(|(at, _)| *at < window.end).find(is_successor)
         }
     }
 
     /// The change of the leader during `window`, as the acknowledgements show it.
     pub fn takeover_of_writes(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
-        let target = fault.instance.filter(|id| self.may_have_led(*id, fault));
-        let old = self.sole_leader(fault.from).or(target);
-        let successor = old.and_then(|old| self.successor(old, window));
-        let is_vacant =
-            self.case.history.course.asks_write && self.leaders_before(window.end).is_empty();
+        let successor = self.successor(self.sole_leader(fault.from)?, window);
+        let is_vacant = self.leaders_before(window.end).is_empty();
         let takeover = successor.map(|(at, id)| Takeover::By(id, at - window.start));
         takeover.or(is_vacant.then_some(Takeover::Never))
     }
@@ -199,10 +207,9 @@ impl Inquiry<'_, '_> {
     }
 
     /// Whether the lab knows what the `old` leader did after the `takeover`: it stopped in time, it
-    /// said that it still led, which `two-leaders` judges, or an audit has checked its work.
+    /// said that it still led, which `two-leaders` judges, or `--read` has checked its work.
     fn has_stopped(&self, old: InstanceId, fault: &Fault, takeover: Ms) -> bool {
-        let mut audits = self.case.history.ledger.audits.iter();
-        audits.any(|audit| audit.began >= fault.to && !audit.has_failed())
+        self.case.history.ledger.listings().any(|(read, _)| read.began >= fault.to)
             || self.abdication(old, fault.from).is_some_and(|at| {
                 let unknown = Times::from(takeover..at);
                 unknown.without(&self.conducts[old.index()].proved_leading).length() <= OVERLAP_MAX

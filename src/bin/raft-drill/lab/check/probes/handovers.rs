@@ -1,12 +1,10 @@
 //! Warns of a leader that gives up its place too late, or too readily.
 
 use super::Inquiry;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::{quoted, seconds};
+use crate::lab::check::{Finding, Rule, quoted, seconds};
 use crate::lab::etcd::rules::leased_keys::{LeasedKey, NOTICED_WITHIN};
-use crate::lab::faults::table::Action;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{InstanceId, Ms};
+use crate::lab::faults::Action;
+use crate::lab::history::{Fault, InstanceId, Ms};
 use std::ops::Range;
 
 impl<'r> Inquiry<'_, 'r> {
@@ -59,8 +57,12 @@ impl<'r> Inquiry<'_, 'r> {
             quoted(&key.put.key),
             seconds(time.end - time.start)
         );
-        let finding =
-            Finding::without_call(Rule::LeaseNotReleased, &old.to_string(), time.start, what);
+        let finding = Finding::without_call(
+            Rule::LeaseNotReleased,
+            &self.case.history.name_of(old),
+            time.start,
+            what,
+        );
         Some(Finding { doubt: Some("the wait costs time, but no work"), ..finding })
     }
 

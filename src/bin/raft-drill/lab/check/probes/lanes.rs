@@ -3,10 +3,8 @@
 use super::conduct::Conduct;
 use super::leaders::overlaps;
 use super::readiness::are_standbys_ready;
-use crate::lab::history::History;
-use crate::lab::history::instance::{Answer, Instance, InstanceId, Ms, Roster};
-use crate::lab::history::ledger::{Entry, Fate};
-use crate::lab::history::times::Times;
+use crate::lab::check::Audit;
+use crate::lab::history::{Answer, Entry, History, Instance, InstanceId, Ms, Roster, Times};
 use std::ops::Range;
 
 /// An auto-discovered client that exits within this time counts as a one-off tool, and gets no row
@@ -75,23 +73,23 @@ impl Mark {
             Self::Lost => "lost",
         }
     }
-
-    fn applies(self, entry: &Entry) -> bool {
-        match self {
-            Self::Acknowledged => entry.acknowledged().is_some(),
-            Self::Doubled => matches!(entry.fate, Fate::Doubled(_)),
-            Self::Lost => matches!(entry.fate, Fate::Lost(_)),
-        }
-    }
 }
 
-/// The marks for the writes that were sent to instance `id` from `since` on.
-pub fn marks(history: &History, id: InstanceId, since: Ms) -> Vec<(Mark, Range<Ms>)> {
-    let entries = history.ledger.sent_since(since).iter().filter(|entry| entry.instance == id);
+/// The marks for the writes that were sent to instance `id`, and ended from `since` on.
+pub fn marks(
+    history: &History,
+    audit: &Audit,
+    id: InstanceId,
+    since: Ms,
+) -> Vec<(Mark, Range<Ms>)> {
     let spans = |mark: Mark| {
-        let marked = entries.clone().filter(|entry| mark.applies(entry));
-        let times = marked.map(|entry| entry.acknowledged().unwrap_or(entry.sent));
-        let joined: Times = times.map(|at| at..at + MARK_GAP_MAX).collect();
+        let entries: Vec<&Entry> = match mark {
+            Mark::Acknowledged => history.ledger.acknowledged(since).collect(),
+            Mark::Doubled => audit.doubled.iter().map(|harm| &harm.entry).collect(),
+            Mark::Lost => audit.lost.iter().map(|harm| &harm.entry).collect(),
+        };
+        let own = entries.into_iter().filter(|entry| entry.instance == id && entry.ended >= since);
+        let joined: Times = own.map(|entry| entry.ended..entry.ended + MARK_GAP_MAX).collect();
         let trim = |span: Range<Ms>| (mark, span.start..span.end - MARK_GAP_MAX + MARK_LENGTH);
         joined.spans().map(trim).collect::<Vec<_>>()
     };
@@ -140,8 +138,11 @@ pub fn lanes(history: &History, end: Ms) -> Vec<Lane> {
             rest = rest.without(&times);
         }
         periods.sort_by_key(|(_, time)| time.start);
-        let name =
-            if history.roster == Roster::Whole { "application".into() } else { id.to_string() };
+        let name = if history.roster == Roster::Whole {
+            "application".into()
+        } else {
+            history.name_of(id)
+        };
         Lane { id, name, periods }
     };
     let is_shown = |(id, _): &(InstanceId, &Instance)| {

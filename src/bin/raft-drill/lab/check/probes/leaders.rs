@@ -2,14 +2,9 @@
 
 use super::conduct::Conduct;
 use super::{BLIP, Gap, Inquiry, OVERLAP_MAX, Takeover};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::etcd::rules::fault_at;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::times::Times;
+use crate::lab::check::{Finding, Judgement, Rule, seconds};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Fault, InstanceId, Ms, Times, fault_at};
 use std::ops::Range;
 
 /// A time in which two instances led.
@@ -64,14 +59,16 @@ impl Inquiry<'_, '_> {
 
     /// How long the two instances both led, excluding periods in which the lab's host stalled.
     fn length(&self, overlap: &Overlap) -> Ms {
-        let is_down = |kind: Kind| kind.is_outage() || kind == Kind::LoseQuorum;
-        let awake = Times::union([&self.case.serving(), &self.case.fault_times(is_down)]);
+        let history = self.case.history;
+        let is_down = |fault: &Fault| fault.kind.is_outage() || fault.kind == Kind::LoseQuorum;
+        let awake = Times::union([&history.available(), &history.fault_times(is_down)]);
         awake.within(&overlap.time).length()
     }
 
     /// `two-leaders`: two instances say that they lead, at the same time and for more than 2 s.
     fn two_leaders(&self, overlap: &Overlap) -> Option<Finding> {
-        let Overlap { pair: [first, second], time } = overlap;
+        let ([first, second], time) =
+            (overlap.pair.map(|id| self.case.history.name_of(id)), &overlap.time);
         let was_led = self.led.within(&(0..time.start)).length() > BLIP;
         let hint = if time.start < self.case.first_fault() && !was_led {
             " The overlap began before any fault: does --leads use $LAB_INSTANCE to ask each \
@@ -94,13 +91,14 @@ impl Inquiry<'_, '_> {
     /// prevents a `two-leaders` finding. Such a period makes the run inconclusive.
     pub fn doubtful_overlaps(&self) -> Vec<String> {
         let note = |overlap: &Overlap| {
-            let Overlap { pair: [first, second], time } = overlap;
+            let ([first, second], time) =
+                (overlap.pair.map(|id| self.case.history.name_of(id)), &overlap.time);
             let elapsed = time.end - time.start;
             (elapsed > OVERLAP_MAX && self.length(overlap) <= OVERLAP_MAX).then(|| {
                 let elapsed = seconds(elapsed);
                 format!(
                     "Not known: {first} and {second} both led for {elapsed}, but the cause may be \
-                     only a stall of the host or the cluster."
+                     only a stall of this host."
                 )
             })
         };
@@ -127,8 +125,8 @@ impl Inquiry<'_, '_> {
     /// The times in which a campaign could have succeeded. Excludes faults with a silent or frozen
     /// member, where a campaign may hang without an error.
     fn campaign_chances(&self) -> Times {
-        self.chances
-            .without(&self.case.fault_times(|kind| matches!(kind, Kind::Silent | Kind::Freeze)))
+        let hangs = |fault: &Fault| matches!(fault.kind, Kind::Silent | Kind::Freeze);
+        self.chances.without(&self.case.history.fault_times(hangs))
     }
 
     /// The times since the first fault in which no instance was known to lead.
@@ -145,16 +143,11 @@ impl Inquiry<'_, '_> {
     /// `no-leader`: all instances report that they do not lead, for longer than the allowance.
     fn no_leader(&self, leaderless: &Gap, denied: &Times) -> Option<Finding> {
         let gap = Gap::new(leaderless.time.clone(), denied, leaderless.allowed);
-        let what = format!(
-            "According to --leads, no instance led for {}. For {} of that time, the cluster \
-             was available, and an instance could reach it. The lab allows {}.{}",
-            seconds(gap.time.end - gap.time.start),
-            seconds(gap.counted),
-            seconds(gap.allowed),
-            self.silent_instances(&gap.time).collect::<String>()
-        );
-        let finding =
-            Finding::without_call(Rule::NoLeader, "the application", gap.time.start, what);
+        let silent: String = self.silent_instances(&gap.time).collect();
+        let what = format!("According to --leads, no instance led for {}{silent}", gap.describe());
+        let successor = self.conducts.iter().position(|it| it.leading.contains(gap.time.end));
+        let rule = self.rule_for(&gap.time, successor.map(InstanceId::from_index), Rule::NoLeader);
+        let finding = Finding::without_call(rule, "the application", gap.time.start, what);
         gap.is_too_long().then_some(finding)
     }
 
@@ -172,9 +165,9 @@ impl Inquiry<'_, '_> {
                 && self.conducts[id.index()].able.within(time).length() > self.case.limit;
             let fault = fault_at(history, last).filter(|_| is_silent)?;
             Some(format!(
-                " The last call of {id} was at fault {}, {}.",
-                fault.id + 1,
-                fault.title()
+                " The last call of {} was at {}.",
+                history.name_of(id),
+                history.mention(fault)
             ))
         })
     }

@@ -1,39 +1,39 @@
-//! The rules that rest on the application's own answers to `--ready`, `--leads`, `--write` and
-//! `--read`.
+//! The rules that rest on the application's own answers to `--ready`, `--leads` and `--write`.
 //!
 //! Each rule finds gaps: spans in which the application had no leader, was not ready, or had not
 //! reconnected. A gap counts against the application only while recovery was possible.
 
 mod allowance;
 mod conduct;
-mod durability;
 mod failovers;
 mod handovers;
 mod lanes;
 mod leaders;
 mod pauses;
 mod readiness;
+mod roles;
 
-use super::Judgement;
+use super::audit::AFTER_FAULT;
+use super::{Judgement, Rule, seconds};
 use crate::lab::etcd::rules::Case;
 use crate::lab::etcd::rules::leased_keys::LeasedKeys;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::instance::{Answers, InstanceId, Ms};
-use crate::lab::history::times::Times;
+use crate::lab::history::{Answers, Fault, InstanceId, Ms, Times, fault_at};
 use conduct::Conduct;
 use std::ops::Range;
 
 pub use allowance::allowance;
-pub use conduct::starts;
-pub use durability::Writes;
-pub use failovers::{Failover, Lack};
+pub use conduct::{audit, starts};
+pub use failovers::{Failover, Lack, Turn};
 pub use lanes::{Lane, Mark, State, lanes, marks};
 pub use readiness::Downtime;
+pub use roles::Roles;
 
 /// The next fault waits at most this long for a lease to expire.
 const LEASE_WAIT_MAX: Ms = 120_000;
 /// The time in which an instance is expected to campaign again after its fault.
 const REJOINING: Ms = 6000;
+/// An instance has campaigned this long after its first call, and the probes have seen the result.
+const CAMPAIGN: Ms = 2000;
 /// An outage of the application at the end of a run is ignored if it is shorter than this, because
 /// it may be a single failed probe.
 const BLIP: Ms = 2000;
@@ -66,6 +66,15 @@ impl Gap {
         Self { counted: counting.within(&time).length(), time, allowed }
     }
 
+    fn describe(&self) -> String {
+        let [all, counted, allowed] =
+            [self.time.end - self.time.start, self.counted, self.allowed].map(seconds);
+        format!(
+            "{all}. An instance was able to serve for {counted} of that time, and the lab allows \
+             {allowed}, which grows with --recovery-timeout-s."
+        )
+    }
+
     fn is_too_long(&self) -> bool {
         self.counted > self.allowed
     }
@@ -87,37 +96,38 @@ pub struct Inquiry<'c, 'r> {
     /// How long the application may be without a leader.
     allowance: Ms,
     pauses: Vec<Range<Ms>>,
+    /// Whether several instances acknowledge, and no `--leads` tells which of them leads.
+    is_shared: bool,
 }
 
 impl<'c, 'r> Inquiry<'c, 'r> {
     pub fn new(case: &'c Case<'r>, leased_keys: &'c LeasedKeys<'r>) -> Self {
         let history = case.history;
         let conducts = Conduct::of_all(history, history.end);
-        let withheld =
-            case.fault_times(|kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact));
-        let service = case.serving().without(&withheld);
-        let chances = service.and(&Times::union(conducts.iter().map(|conduct| &conduct.able)));
+        let service = conduct::service(history);
+        let able = Times::union(conducts.iter().map(|conduct| &conduct.able));
+        let chances = service.and(&able).without(&history.fault_times(Fault::is_paired));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
         let allowance = allowance(history, case.limit);
         let pauses = pauses::pauses(history);
-        Self { case, leased_keys, conducts, led, service, chances, allowance, pauses }
+        let is_shared = !history.course.asks_leads && history.is_shared();
+        Self { case, leased_keys, conducts, led, service, chances, allowance, pauses, is_shared }
     }
 
     pub fn judge(&self, judgement: &mut Judgement) {
         let is_leader_unknown = self.judge_leaders(judgement);
         self.judge_readiness(judgement);
-        let history = self.case.history;
-        judgement.writes = Writes::of(history);
-        judgement.tally.has_audit = judgement.writes.is_checked;
-        judgement.findings.extend(durability::findings(history, judgement.writes));
         judgement.findings.extend(self.long_pauses().chain(self.handover_warnings()));
-        judgement.failovers = self.failovers();
+        (judgement.failovers, judgement.turns) = (self.failovers(), self.turns());
+        judgement
+            .findings
+            .extend(judgement.failovers.iter().filter_map(|it| self.leader_stayed(it)));
         let is_unsettled = |gaps: Vec<Gap>| {
             gaps.iter().any(|gap| self.is_open(gap) && gap.time.start + BLIP < gap.time.end)
         };
         let doubts = self.doubtful_overlaps();
         judgement.unsettled = if !doubts.is_empty() {
-            Some("two instances led at once while the cluster stalled: is this host too busy?")
+            Some("two instances led at once during a stall: is this host too busy?")
         } else if is_leader_unknown || is_unsettled(self.leaderless_periods()) {
             Some("when the run ended, no instance was known to lead")
         } else if is_unsettled(self.open_pause().into_iter().collect()) {
@@ -151,26 +161,52 @@ impl<'c, 'r> Inquiry<'c, 'r> {
             .map(|gap| Gap { allowed: gap.allowed + BLIP, ..gap });
         let gaps = leaderless_periods.chain(self.downtimes()).chain(self.open_pause());
         let of_instances =
-            (self.absences().into_iter().chain(self.silent_starts())).map(|entry| entry.1);
+            ([self.absences(), self.refusals(), self.silent_starts()].into_iter().flatten())
+                .map(|entry| entry.1);
         let is_waiting = history
             .instances
             .iter()
             .any(|instance| is_outdated(&instance.ready) || is_outdated(&instance.leads))
             || gaps.chain(of_instances).any(|gap| self.is_open(&gap))
             || self.has_young_overlap()
-            || self.is_rejoining();
+            || self.is_rejoining()
+            || self.awaits_reads();
         is_waiting && history.end < since + LEASE_WAIT_MAX + self.case.limit
     }
 
-    /// Whether the instance targeted by the latest fault has only just returned. The lab then waits
-    /// a fixed time, because the instance's next campaign may produce two leaders.
+    /// Whether the instance of the latest fault has yet to campaign, which may produce two leaders.
+    /// Only a call to the cluster shows a campaign. Without one, the lab waits a fixed time.
     fn is_rejoining(&self) -> bool {
         let history = self.case.history;
-        let Some(fault) = history.faults.last() else { return false };
-        let life = fault.instance.and_then(|id| history.instances[id.index()].lives.last());
-        life.is_some_and(|life| match (life.ended, history.joined(life)) {
-            (None, Some(joined)) => history.end < joined.max(fault.to) + REJOINING,
-            _ => history.end < fault.to + REJOINING,
-        })
+        let Some((fault, id)) = history.faults.last().and_then(|it| Some((it, it.instance?)))
+        else {
+            return false;
+        };
+        let life = history.instances[id.index()].lives.last().filter(|life| life.ended.is_none());
+        let back = life.and_then(|life| history.joined(life)).unwrap_or_default().max(fault.to);
+        let mut calls = history.etcd.calls.after(|call| call.ended < back);
+        let first =
+            calls.find(|call| call.is_served() && history.instance_of(&call.client) == Some(id));
+        history.end < (back + REJOINING).min(first.map_or(Ms::MAX, |call| call.ended + CAMPAIGN))
+    }
+
+    /// Whether the reads have yet to decide about a write that the latest fault may have harmed.
+    fn awaits_reads(&self) -> bool {
+        let history = self.case.history;
+        let cutoff = |fault: &Fault| fault.to + if fault.kind.has_goal() { AFTER_FAULT } else { 0 };
+        audit(history, self.case.limit).is_pending(history.faults.last().map_or(0, cutoff))
+    }
+
+    /// The rule for a `gap` that is too long. It is only slow if a takeover has ended it: neither
+    /// a further fault, nor the return of the faulty instance. `successor` has ended the gap.
+    fn rule_for(&self, gap: &Range<Ms>, successor: Option<InstanceId>, otherwise: Rule) -> Rule {
+        let history = self.case.history;
+        let is_takeover = fault_at(history, gap.end - 1).is_some_and(|fault| {
+            let is_other = !self.is_shared && successor.is_some_and(|id| !fault.hits(id));
+            gap.end < history.end
+                && fault.from < gap.start + BLIP
+                && (gap.end < fault.to || is_other)
+        });
+        if is_takeover { Rule::SlowTakeover } else { otherwise }
     }
 }

@@ -1,11 +1,8 @@
 //! The downtime that `--write` shows: the pauses between acknowledgements.
 
 use super::{Downtime, Gap, Inquiry};
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::etcd::rules::fault_at;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
+use crate::lab::check::{Finding, Rule};
+use crate::lab::history::{History, Ms, fault_at};
 use std::ops::Range;
 
 /// The last acknowledgement may precede a fault by this much, although that fault ends them.
@@ -14,9 +11,8 @@ const LEAD: Ms = 1000;
 /// The time between each acknowledgement and the next, or the end of the run. The pauses that end
 /// before the first fault are left out.
 pub fn pauses(history: &History) -> Vec<Range<Ms>> {
-    let times = history.ledger.acknowledgements(0).map(|(at, _)| at);
-    let mut times: Vec<Ms> = times.filter(|at| *at < history.end).chain([history.end]).collect();
-    times.sort_unstable();
+    let times = history.ledger.acknowledged(0).map(|entry| entry.ended);
+    let times: Vec<Ms> = times.filter(|at| *at < history.end).chain([history.end]).collect();
     let first_fault = history.faults.first().map_or(history.end, |fault| fault.from);
     times.windows(2).map(|pair| pair[0]..pair[1]).filter(|time| time.end > first_fault).collect()
 }
@@ -53,21 +49,19 @@ impl Inquiry<'_, '_> {
         (!has_recovered || pause.start + LEAD < pause.end).then(|| self.gap(pause))
     }
 
-    /// `no-leader` or `not-ready`: no write is acknowledged for longer than the allowance. The
-    /// finding is `no-leader` if the acknowledgements alone tell which of several instances leads.
+    /// `no-leader`, `slow-takeover` or `not-ready`: no write is acknowledged for longer than the
+    /// allowance. The finding is `no-leader` only if the acknowledgements show the leader.
     pub fn long_pauses(&self) -> impl Iterator<Item = Finding> {
         let history = self.case.history;
-        let is_leaderless = history.needs_failover() && !history.course.asks_leads;
-        let rule = if is_leaderless { Rule::NoLeader } else { Rule::NotReady };
         let too_long = self.pauses.iter().filter(|pause| self.gap(pause).is_too_long());
         too_long.map(move |pause| {
-            let what = format!(
-                "No write was acknowledged for {}. For {} of that time, the cluster was \
-                 available, and an instance could reach it. The lab allows {}.",
-                seconds(pause.end - pause.start),
-                seconds(self.gap(pause).counted),
-                seconds(self.allowance),
-            );
+            let successor = history.ledger.acknowledged(pause.end).next().map(|it| it.instance);
+            let rule = match self.is_shared {
+                _ if history.course.asks_leads || !history.needs_failover() => Rule::NotReady,
+                true => self.rule_for(pause, successor, Rule::NotReady),
+                false => self.rule_for(pause, successor, Rule::NoLeader),
+            };
+            let what = format!("No write was acknowledged for {}", self.gap(pause).describe());
             let at = pause.start.max(history.faults[self.cause(pause)].from);
             Finding::without_call(rule, "the application", at, what)
         })

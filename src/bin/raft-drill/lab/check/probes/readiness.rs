@@ -2,14 +2,9 @@
 
 use super::conduct::Conduct;
 use super::{BLIP, Gap, Inquiry};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::etcd::rules::fault_at;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::instance::{Instance, InstanceId, Ms, Roster};
-use crate::lab::history::times::Times;
+use crate::lab::check::{Finding, Judgement, Rule, seconds};
+use crate::lab::faults::Kind;
+use crate::lab::history::{History, Instance, InstanceId, Ms, Roster, Times, fault_at};
 use std::ops::Range;
 
 /// How long one application instance may stay unready while others serve. A database instance, for
@@ -55,9 +50,22 @@ impl Inquiry<'_, '_> {
             .findings
             .extend(of_all.chain(absences.map(|(id, gap)| self.not_ready(Some(id), &gap))));
         let silent = self.silent_starts().into_iter().filter(|(_, gap)| gap.is_too_long());
-        judgement.findings.extend(silent.map(|(id, gap)| never_connected(id, &gap)));
+        judgement.findings.extend(silent.map(|(id, gap)| never_connected(history, id, &gap)));
+        for (id, gap) in self.refusals().into_iter().filter(|(_, gap)| gap.is_too_long()) {
+            let what = format!(
+                "While the others took writes, the instance took none for {}",
+                gap.describe()
+            );
+            let name = history.name_of(id);
+            judgement.findings.push(Finding::without_call(
+                Rule::NotReady,
+                &name,
+                gap.time.start,
+                what,
+            ));
+        }
         let lost =
-            history.numbered().filter_map(|(id, instance)| lost_container(history, id, instance));
+            history.numbered().filter_map(|(id, instance)| lost_instance(history, id, instance));
         judgement.findings.extend(lost);
         if history.course.asks_ready
             && self.conducts.len() > 1
@@ -112,7 +120,7 @@ impl Inquiry<'_, '_> {
 
     /// The times between faults in which the instance could have recovered.
     fn calm(&self, conduct: &Conduct) -> Times {
-        self.service.and(&conduct.able).without(&self.case.fault_times(|_| true))
+        self.service.and(&conduct.able).without(&self.case.history.fault_times(|_| true))
     }
 
     /// The periods in which an individual instance was running but not ready. They are collected
@@ -134,6 +142,23 @@ impl Inquiry<'_, '_> {
         all
     }
 
+    /// The periods in which one instance acknowledged nothing beside the others. They are collected
+    /// only if all instances acknowledged before the first fault, as equals do.
+    pub fn refusals(&self) -> Vec<(InstanceId, Gap)> {
+        let (history, first_fault) = (self.case.history, self.case.first_fault());
+        if history.ledger.acknowledgers(first_fault).len() < self.conducts.len() {
+            return Vec::new();
+        }
+        let served = Times::union(self.conducts.iter().map(|conduct| &conduct.acknowledging));
+        let gaps = |((id, _), conduct): ((InstanceId, _), &Conduct)| {
+            let down = conduct.running.within(&(first_fault..history.end)).and(&served);
+            let (calm, allowed) = (self.calm(conduct), self.allowance.max(REJOIN_MAX));
+            let down = down.without(&conduct.acknowledging);
+            down.spans().map(|time| (id, Gap::new(time, &calm, allowed))).collect::<Vec<_>>()
+        };
+        history.numbered().zip(&self.conducts).flat_map(gaps).collect()
+    }
+
     /// Builds a `not-ready` finding. Without `instance`, it means that no instance was ready within
     /// the allowed time, although the cluster was available. With `instance`, it means that
     /// this instance stayed unready for a minute between the faults.
@@ -151,7 +176,7 @@ impl Inquiry<'_, '_> {
             seconds(gap.counted),
             probed.ready.wording_at(last)
         );
-        let client = instance.map_or("the application".to_owned(), |id| id.to_string());
+        let client = instance.map_or("the application".to_owned(), |id| history.name_of(id));
         Finding::without_call(Rule::NotReady, &client, gap.time.start, what)
     }
 
@@ -173,38 +198,38 @@ impl Inquiry<'_, '_> {
 }
 
 /// `never-recovered`: a restarted instance makes no successful call.
-fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
+fn never_connected(history: &History, id: InstanceId, gap: &Gap) -> Finding {
     let what = format!(
         "The instance started again, but none of its calls succeeded, although the cluster was \
          available for {}.",
         seconds(gap.counted)
     );
-    Finding::without_call(Rule::NeverRecovered, &id.to_string(), gap.time.start, what)
+    Finding::without_call(Rule::NeverRecovered, &history.name_of(id), gap.time.start, what)
 }
 
-/// `not-ready`: a container keeps exiting, or has failed to restart.
-fn lost_container(history: &History, id: InstanceId, instance: &Instance) -> Option<Finding> {
+/// `not-ready`: an instance keeps exiting, or has failed to restart.
+fn lost_instance(history: &History, id: InstanceId, instance: &Instance) -> Option<Finding> {
     let looping = instance.crash_loop.map(|since| {
-        (since, format!("The container kept exiting for {}.", seconds(history.end - since)))
+        (since, format!("The instance kept exiting for {}.", seconds(history.end - since)))
     });
     let (at, what) = looping.or_else(|| failed_restart(history, id, instance))?;
-    let label = format!("{id}: ");
+    let label = format!("{}: ", history.name_of(id));
     let mut lines = history.output.iter().rev().filter_map(|(_, line)| line.strip_prefix(&label));
     let last = lines.find(|line| !line.is_empty()).map(|line| format!(" Its last line is: {line}"));
     Some(Finding::without_call(
         Rule::NotReady,
-        &id.to_string(),
+        &history.name_of(id),
         at,
         what + &last.unwrap_or_default(),
     ))
 }
 
-/// When and how a container that a fault had ended started again, and exited for good before the
+/// When and how an instance that a fault had ended started again, and exited for good before the
 /// next fault. A run without a schedule has no such finding, because its user stops containers too.
 fn failed_restart(history: &History, id: InstanceId, instance: &Instance) -> Option<(Ms, String)> {
     let (code, life) = (instance.final_exit?, instance.lives.last()?);
     let fault = fault_at(history, life.ended?).filter(|_| history.course.planned > 0)?;
     let is_restart = fault.hits(id) && fault.kind.keeps_instance_down() && life.began > fault.from;
-    let what = format!("The container started again, and exited with the code {code}.");
+    let what = format!("The instance started again, and exited with the code {code}.");
     is_restart.then_some((life.began, what))
 }
