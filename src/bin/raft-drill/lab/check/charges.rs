@@ -1,9 +1,7 @@
 //! Groups the findings, so that one mistake gives one entry in the report.
 
-use super::finding::{Finding, Rule};
-use super::standard::Standard;
-use crate::lab::etcd::rules::fault_at;
-use crate::lab::history::{Course, History};
+use super::{Finding, Rule, Standard};
+use crate::lab::history::{Course, History, fault_at};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A group of findings with the same `rule`, `client` and `doubt` fields. The first finding
@@ -27,8 +25,8 @@ impl Charge {
     /// Whether `other` shows the same mistake at the same fault.
     fn coincides(&self, other: &Self) -> bool {
         let is_subordinate = match (self.finding.rule, other.finding.rule) {
+            (Rule::NoLeader | Rule::SlowTakeover, Rule::NotReady) => true,
             (Rule::SlowTakeover | Rule::LongDowntime, _) => false,
-            (Rule::NoLeader, Rule::NotReady) => true,
             _ => !other.finding.is_from_probe(),
         };
         // A warning never hides a proved mistake.
@@ -89,6 +87,7 @@ fn explained(charges: &[Charge], other: &Charge, standard: &Standard) -> Option<
         charges.iter().position(|charge| {
             let Finding { rule, .. } = &charge.finding;
             charge.finding.is_from_probe()
+                && (charge.fails || !other.fails)
                 && !standard.tolerated.contains(rule)
                 && is_related(charge)
         })
@@ -104,26 +103,26 @@ fn explained(charges: &[Charge], other: &Charge, standard: &Standard) -> Option<
         .or_else(|| find(&has_alike))
 }
 
-/// Whether `finding` only infers from the traffic what the application's own answers would show.
+/// Whether `finding` only guesses from the traffic what the application's own answers would show.
+/// A proved finding always stands, so that one more probe never turns a failure into a pass.
 fn is_superseded(finding: &Finding, course: &Course) -> bool {
-    let is_guess = finding.doubt.is_some() && course.knows_leader();
-    match finding.rule {
-        _ if finding.is_from_probe() => false,
-        Rule::WorkStopped | Rule::NoLeader => is_guess || course.asks_write,
-        Rule::WriteRepeated => course.asks_read,
-        Rule::DeposedHolder | Rule::SelfDeadlock | Rule::LeaseNotRenewed | Rule::NeverRecovered => {
-            is_guess
-        }
-        _ => false,
-    }
+    let is_about_leaders = matches!(
+        finding.rule,
+        Rule::WorkStopped
+            | Rule::NoLeader
+            | Rule::DeposedHolder
+            | Rule::SelfDeadlock
+            | Rule::LeaseNotRenewed
+            | Rule::NeverRecovered
+    );
+    is_about_leaders && finding.doubt.is_some() && !finding.is_from_probe() && course.knows_leader()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::table::Kind;
-    use crate::lab::history::fault::Fault;
-    use crate::lab::history::traffic::Method;
+    use crate::lab::faults::Kind;
+    use crate::lab::history::{Fault, Method};
     use clap::ValueEnum as _;
 
     /// Each word of `findings` is a rule and the number of its fault, and `?` marks a warning.
@@ -190,9 +189,10 @@ mod tests {
             ("deposed-holder@1?", "--leads", false),
             ("deposed-holder@1?", "", true),
             ("deposed-holder@1", "--leads", true),
-            ("work-stopped@1", "--write", false),
+            ("work-stopped@1", "--write", true),
+            ("work-stopped@1?", "--write", false),
             ("work-stopped@1", "--leads", true),
-            ("write-repeated@1", "--write --read", false),
+            ("write-repeated@1", "--write --read", true),
             ("write-repeated@1", "--write", true),
             ("retry-storm@1?", "--leads", true),
         ] {

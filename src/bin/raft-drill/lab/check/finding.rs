@@ -1,7 +1,6 @@
 //! A finding, and the rules with their remedies.
 
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Method};
+use crate::lab::history::{Call, Method, Ms};
 use clap::ValueEnum;
 use std::sync::Arc;
 
@@ -20,17 +19,29 @@ pub struct Finding {
     pub what: String,
     /// Why the behaviour may be correct after all. If set, the finding is only a warning.
     pub doubt: Option<&'static str>,
+    /// A remedy that fits what was seen better than the rule's own.
+    pub advice: Option<&'static str>,
 }
 
 impl Finding {
     pub fn at_call(rule: Rule, call: &Call, what: String, doubt: Option<&'static str>) -> Self {
         let (client, key) = (call.client.clone(), call.key.clone());
-        Self { rule, client, at: call.sent, method: Some(call.method), key, what, doubt }
+        Self {
+            rule,
+            client,
+            at: call.sent,
+            method: Some(call.method),
+            key,
+            what,
+            doubt,
+            advice: None,
+        }
     }
 
     /// Creates a finding that is not tied to a particular call.
     pub fn without_call(rule: Rule, client: &str, at: Ms, what: String) -> Self {
-        Self { rule, client: client.into(), at, method: None, key: Vec::new(), what, doubt: None }
+        let (client, key) = (client.into(), Vec::new());
+        Self { rule, client, at, method: None, key, what, doubt: None, advice: None }
     }
 
     /// Whether the finding rests on the application's own answers, and not on its traffic.
@@ -57,21 +68,27 @@ pub enum Rule {
     DeposedHolder,
     WriteRepeated,
     ReadWentBack,
-    NotReady,
     WorkStopped,
     RetryStorm,
     WatchesPiledUp,
     RegistrationUnleased,
     SelfDeadlock,
     LeaseNotRenewed,
+    LeaseNotReleased,
+    NeedlessFailover,
+    // The rules from here on rest on the probes alone.
+    NotReady,
     TwoLeaders,
     NoLeader,
     WriteLost,
     WriteDoubled,
     SlowTakeover,
     LongDowntime,
-    LeaseNotReleased,
-    NeedlessFailover,
+    InstancesDiffer,
+    StaleRead,
+    WriteVanished,
+    ReadFailed,
+    LeaderStayed,
 }
 
 impl Rule {
@@ -79,14 +96,32 @@ impl Rule {
         self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 
+    /// Whether the probes alone can show a violation of the rule, without any traffic.
+    pub fn needs_no_traffic(self) -> bool {
+        self >= Self::NotReady
+    }
+
     /// The number of faults that a run needs to prove a violation of this rule.
     pub fn faults_needed(self) -> usize {
         if self == Self::WatchesPiledUp { RISES_PROVED } else { 1 }
     }
 
+    /// An application that `stands_alone` gets no advice about etcd.
     #[allow(clippy::too_many_lines, reason = "a table")]
-    pub fn remedy(self) -> &'static str {
+    pub fn remedy(self, stands_alone: bool) -> &'static str {
         match self {
+            Self::TwoLeaders if stands_alone => {
+                "Let a leader step down once it has not heard from a majority for less time than \
+                 a successor waits, and let a returning instance ask the others before it leads."
+            }
+            Self::NoLeader if stands_alone => {
+                "Find in the standby's output what keeps it from taking over, such as a missing \
+                 majority."
+            }
+            Self::SlowTakeover | Self::LongDowntime if stands_alone => {
+                "Shorten the timeout of the failure detector. If the time is intended, raise the \
+                 limit that the finding names."
+            }
             Self::Stalled => {
                 "Give every call a deadline, and repeat it at another member. If your library \
                  takes only one address, give it the load balancer's address, ETCD_BALANCER."
@@ -163,12 +198,26 @@ impl Rule {
             }
             Self::NoLeader => {
                 "After any error, and when the lease has ended, revoke the lease and campaign \
-                 again under a new one, without a limit on the attempts. If a takeover is only \
-                 slow, raise --recovery-timeout-s."
+                 again under a new one, without a limit on the attempts."
             }
             Self::WriteLost => {
-                "Acknowledge a write only once every possible successor has it. Store it under a \
-                 comparison with the leader's key, so that a deposed leader cannot succeed."
+                "An instance without these writes took over, or came back without them. Keep the \
+                 data across a restart, acknowledge only what every possible successor has, and \
+                 let no instance that lags take over."
+            }
+            Self::InstancesDiffer => {
+                "Let an instance catch up with the others before it takes writes again. If it is \
+                 only slow, raise --recovery-timeout-s."
+            }
+            Self::StaleRead => {
+                "Let an instance answer reads only once it has all acknowledged writes. If the \
+                 lag is intended, raise the limit that the finding names."
+            }
+            Self::WriteVanished => "List a write only once no failover can undo it.",
+            Self::ReadFailed => "Let --read succeed at each instance that takes writes.",
+            Self::LeaderStayed => {
+                "Let the leadership expire, so that a standby can replace a leader which it \
+                 cannot reach."
             }
             Self::WriteDoubled => {
                 "Store each write under an id of its own, so that a retry or a successor finds it \
@@ -176,7 +225,7 @@ impl Rule {
             }
             Self::SlowTakeover | Self::LongDowntime => {
                 "Shorten the leader's lease, release it at a shutdown, and let the standby watch \
-                 the leader's key."
+                 the leader's key. If the time is intended, raise the limit that the finding names."
             }
             Self::LeaseNotReleased => {
                 "On SIGTERM, stop the leader's work, and then revoke the lease."
@@ -205,11 +254,16 @@ impl Rule {
             | Self::LeaseNotRenewed
             | Self::TwoLeaders
             | Self::NoLeader
-            | Self::WriteLost
             | Self::SlowTakeover
             | Self::LongDowntime
             | Self::LeaseNotReleased
             | Self::NeedlessFailover => "clients.md#locks",
+            Self::WriteLost
+            | Self::InstancesDiffer
+            | Self::StaleRead
+            | Self::WriteVanished
+            | Self::ReadFailed
+            | Self::LeaderStayed => "lab.md#findings",
             Self::NeverRecovered
             | Self::WriteRepeated
             | Self::WriteDoubled

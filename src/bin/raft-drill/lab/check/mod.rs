@@ -1,26 +1,36 @@
 //! Judges a history. Nothing here reads a clock, or knows a process.
+//!
+//! The `audit` judges the reads, `probes` the other answers of the application, and `etcd::rules`
+//! its traffic. The comment of each rule's function names the finding, and states the rule. The
+//! `verdict` follows from the findings, and from the `proof` that the run has gathered.
 
-pub mod charges;
+pub mod audit;
+mod charges;
 pub mod finding;
 pub mod probes;
 pub mod proof;
 pub mod recovery;
-pub mod standard;
+mod standard;
 pub mod tally;
 #[cfg(test)]
 pub mod tests;
-pub mod verdict;
+mod verdict;
 pub mod warm_up;
-pub mod wording;
+mod wording;
 
-use crate::lab::check::finding::Finding;
-use crate::lab::check::probes::{Downtime, Failover, Inquiry, Takeover, Writes};
+use crate::lab::check::probes::{Downtime, Failover, Inquiry, Takeover, Turn};
 use crate::lab::check::tally::Tally;
 use crate::lab::etcd::rules::leased_keys::LeasedKeys;
 use crate::lab::etcd::rules::{Case, Recovery};
 use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
 use std::sync::Arc;
+
+pub use audit::Audit;
+pub use charges::Charge;
+pub use finding::{Finding, Rule};
+pub use standard::Standard;
+pub use verdict::{Outcome, Verdict, decide};
+pub use wording::{quoted, seconds, thousands};
 
 #[derive(Default)]
 pub struct Judgement {
@@ -34,24 +44,30 @@ pub struct Judgement {
     /// The change of the application's leader after each fault, or `None` if the leader stayed.
     pub takeovers: Vec<Option<Takeover>>,
     pub failovers: Vec<Failover>,
-    pub writes: Writes,
+    /// The faults of instances at which no leader was known.
+    pub turns: Vec<Turn>,
+    pub audit: Audit,
     /// Notes on what remained untested or unknown. Untested rules are derived from `tally` instead.
     pub notes: Vec<String>,
     /// Why the probes' answers make the run inconclusive even if there is no finding.
     pub unsettled: Option<&'static str>,
 }
 
-/// Applies all rules to `history`. `limit` is the recovery timeout.
-pub fn judge(history: &History, limit: Ms) -> Judgement {
+/// Applies all rules to `history`.
+pub fn judge(history: &History, standard: &Standard) -> Judgement {
     // Report nothing for an incomplete history: the missing calls could refute any finding.
     if history.blind_spot.is_some() {
         return Judgement::default();
     }
-    let case = Case::new(history, limit);
+    let case = Case::new(history, standard.limit);
     let slowest = case.waits().into_iter().map(|waits| waits.into_iter().max()).collect();
     let mut judgement = Judgement { slowest, ..Judgement::default() };
     let leased_keys = LeasedKeys::new(&case);
     Inquiry::new(&case, &leased_keys).judge(&mut judgement);
+    judgement.audit = probes::audit(history, standard.limit);
+    judgement.findings.extend(judgement.audit.findings(history, standard));
+    judgement.findings.extend(standard.excesses(history, &judgement));
+    judgement.tally.has_audit = judgement.audit.checked_until.is_some();
     case.judge_calls(&mut judgement);
     case.judge_refusals(&mut judgement);
     case.judge_writes(&mut judgement);

@@ -1,13 +1,14 @@
 //! What a run must have proved to pass, and the sentence that says what it has proved.
 
-use super::probes::{Failover, Lack, Writes};
-use super::wording::{seconds, thousands};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::ledger::Audit;
+use super::audit::Spell;
+use super::probes::{Failover, Lack, Turn};
+use super::{Audit, Judgement, seconds, thousands};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Cue, Fault, History, InstanceId, Ms};
+use std::collections::BTreeSet;
 
 const NO_LEADER_FAULT: &str = "no failover was tested, because no fault deposed the leader: add \
-                               kill-instance or cut-off";
+                               kill-instance to --scenario";
 
 pub fn tested(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
     failovers.iter().filter(|failover| failover.lack.is_none())
@@ -15,69 +16,129 @@ pub fn tested(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
 
 /// Names the fault of an untested `failover`, and what is lacking.
 pub fn lack(history: &History, failover: &Failover) -> Option<String> {
-    let (number, title) = (failover.fault + 1, history.faults[failover.fault].title());
-    Some(format!("at fault {number}, {title}, {}", failover.lack?.describe()))
+    let fault = history.mention(&history.faults[failover.fault]);
+    Some(format!("at {fault}, {}", failover.lack?.describe()))
 }
 
-/// Why the failovers do not earn a pass. One tested failover is enough. But a strict run must not
-/// have a leader that may have worked on, or that stayed although its fault awaited a successor.
-pub fn unproved_failover(
-    history: &History,
-    failovers: &[Failover],
-    is_strict: bool,
-) -> Option<String> {
-    let is_suspect = |failover: &&Failover| match failover.lack {
-        Some(Lack::Abdication) => true,
-        Some(Lack::Successor) => {
-            let fault = &history.faults[failover.fault];
-            fault.awaits_goal() && fault.kind != Kind::Outside
-        }
-        Some(Lack::Leader | Lack::Standby) | None => false,
-    };
-    if history.needs_failover() && tested(failovers).next().is_none() {
+/// Why the faults of instances do not earn a pass. A run needs a tested failover, or else faults
+/// that the application has survived. A good failover hides no doubtful one.
+pub fn unproved_failover(history: &History, judgement: &Judgement) -> Option<String> {
+    let Judgement { failovers, turns, .. } = judgement;
+    if let Some(turn) = turns.iter().find(|turn| !turn.is_survived) {
+        let fault = history.mention(&history.faults[turn.fault]);
+        return Some(format!("no write succeeded until the end of {fault}: let it last longer"));
+    }
+    if history.needs_failover() && turns.is_empty() && tested(failovers).next().is_none() {
         let first = failovers.first().and_then(|failover| lack(history, failover));
         let why = first.map(|why| format!("no failover was tested: {why}"));
         return Some(why.unwrap_or_else(|| NO_LEADER_FAULT.to_owned()));
     }
-    let suspect = failovers.iter().find(is_suspect).filter(|_| is_strict)?;
-    Some(format!("--strict needs each failover to be tested: {}", lack(history, suspect)?))
+    let is_doubtful = |failover: &&Failover| match (failover.lack, &history.faults[failover.fault])
+    {
+        (Some(Lack::Abdication), _) => true,
+        (Some(Lack::Successor), fault) => fault.awaits_goal() && fault.kind != Kind::Outside,
+        (Some(Lack::Standby | Lack::Deposition) | None, _) => false,
+    };
+    lack(history, failovers.iter().find(is_doubtful)?)
+}
+
+/// Why the list of `--read` cannot be judged, if it is a page.
+pub fn page(audit: &Audit) -> Option<String> {
+    Some(format!(
+        "--read lists only {} numbers, however many are acknowledged, so its list is a page or \
+         is cut short: let --read print all stored numbers",
+        thousands(audit.page?)
+    ))
+}
+
+/// Whether the reads have decided about all writes that a fault may have harmed.
+pub fn is_checked(history: &History, audit: &Audit) -> bool {
+    let healed = history.faults.iter().map(|fault| fault.to).max().unwrap_or_default();
+    audit.checked_until >= Some(healed.min(history.end))
 }
 
 /// Why the writes do not earn a pass.
-pub fn unproved_writes(history: &History, writes: Writes) -> Option<String> {
-    let last_fault = history.faults.last().map_or(0, |fault| fault.from);
-    match history.ledger.audits.last().filter(|audit| audit.began >= last_fault) {
-        _ if !history.course.asks_write => None,
-        _ if writes.acknowledged == 0 => Some("no write was acknowledged".to_owned()),
-        Some(Audit { failure: Some(why), .. }) => Some(format!("the last read failed: {why}")),
-        None if history.course.asks_read => Some("no read followed the last fault".to_owned()),
-        _ => None,
+pub fn unproved_writes(history: &History, audit: &Audit) -> Option<String> {
+    if history.course.asks_write && history.ledger.acknowledged(0).next().is_none() {
+        return Some("no write was acknowledged".to_owned());
     }
+    let unread = || match audit.unreadable.last() {
+        Some((spell, why)) => {
+            format!("the last reads failed: for {}, --read {why}", history.name_of(spell.instance))
+        }
+        None => "no read has checked the writes since the last fault".to_owned(),
+    };
+    (history.course.asks_read && !is_checked(history, audit)).then(unread)
+}
+
+/// A note on the instances that no fault has hit, although any of them may be the one that matters.
+pub fn spared(history: &History, turns: &[Turn]) -> Option<String> {
+    let is_hit = |id| turns.iter().any(|turn| history.faults[turn.fault].hits(id));
+    let spared = history.numbered().filter(|(id, _)| !turns.is_empty() && !is_hit(*id));
+    let names = spared.map(|(id, _)| history.name_of(id)).reduce(|all, one| all + ", " + &one)?;
+    Some(format!("Not tested: the loss of {names}; no leader is known, so each may be it."))
 }
 
 /// What the run has proved, or `None` if the lab was to look at neither failovers nor writes.
-pub fn summary(history: &History, failovers: &[Failover], writes: Writes) -> Option<String> {
-    let longest =
-        seconds(tested(failovers).map(|failover| failover.took).max().unwrap_or_default());
-    let of_failovers = match tested(failovers).count() {
-        0 => "no tested failover".to_owned(),
-        1 => format!("1 failover, in {longest}"),
-        count => format!("{count} failovers, the longest {longest}"),
+pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
+    let Judgement { failovers, turns, downtimes, audit, .. } = judgement;
+    let longest = tested(failovers).map(|failover| failover.took).max().map(seconds);
+    let of_failovers = match (tested(failovers).count(), longest) {
+        (1, Some(time)) => Some(format!("1 failover, in {time}")),
+        (count, Some(time)) => Some(format!("{count} failovers, the longest {time}")),
+        (_, None) => {
+            (history.needs_failover() && turns.is_empty()).then(|| "no tested failover".into())
+        }
     };
-    let Writes { acknowledged, lost, doubled, returned, is_checked } = writes;
-    let of_lost = match lost {
-        0 if returned > 0 => format!("{} missing under one leader", thousands(returned)),
-        0 if is_checked => "none lost".to_owned(),
+    let pause = downtimes.iter().flatten().map(|downtime| downtime.own).max().unwrap_or_default();
+    let of_turns =
+        coverage(history, turns).map(|all| format!("{all}; longest pause {}", seconds(pause)));
+    let of_lost = match audit.lost.len() {
+        0 if !audit.differences.is_empty() => "missing at some instances".to_owned(),
+        0 if is_checked(history, audit) => "none lost".to_owned(),
         0 => "not checked".to_owned(),
-        _ => format!("{} lost", thousands(lost)),
+        lost => format!("{} lost", thousands(lost)),
     };
-    let of_doubled = (doubled > 0).then(|| format!(", {} doubled", thousands(doubled)));
-    let (count, plural) = (thousands(acknowledged), if acknowledged == 1 { "" } else { "s" });
+    let doubled = Some(audit.doubled.len()).filter(|count| *count > 0);
+    let of_doubled = doubled.map_or_default(|count| format!(", {} doubled", thousands(count)));
     let of_writes =
-        format!("{count} acknowledged write{plural}, {of_lost}{}", of_doubled.unwrap_or_default());
-    let parts = [
-        history.needs_failover().then_some(of_failovers),
-        history.course.asks_write.then_some(of_writes),
-    ];
+        format!("{}, {of_lost}{of_doubled}", counted(audit.acknowledged, "acknowledged write"));
+    let of_staleness = audit.staleness.longest.as_ref().map(|Spell { time, .. }| {
+        let (reads, time) = (counted(audit.staleness.reads, "stale read"), time.end - time.start);
+        format!("{reads}, staleness up to {}", seconds(time))
+    });
+    let parts =
+        [of_failovers, of_turns, history.course.asks_write.then_some(of_writes), of_staleness];
     parts.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
+}
+
+fn counted(count: usize, thing: &str) -> String {
+    format!("{} {thing}{}", thousands(count), if count == 1 { "" } else { "s" })
+}
+
+/// What the `turns` have done to which instances, as in "each of 3 instances killed for 30 s".
+fn coverage(history: &History, turns: &[Turn]) -> Option<String> {
+    let faults = || turns.iter().map(|turn| &history.faults[turn.fault]);
+    let length = |fault: &Fault| {
+        let planned = if let Cue::Turn(least) = fault.cue { least } else { Ms::MAX };
+        (fault.to - fault.from).min(fault.duration.unwrap_or(planned)) / 100 * 100
+    };
+    let firsts =
+        faults().filter(|it| faults().all(|other| other.kind != it.kind || other.id >= it.id));
+    let kinds = firsts.map(|first| {
+        let alike = || faults().filter(|fault| fault.kind == first.kind);
+        let hit: BTreeSet<InstanceId> = alike().filter_map(|fault| fault.instance).collect();
+        let who = if hit.len() == history.instances.len() {
+            format!("each of {} instances", hit.len())
+        } else {
+            hit.into_iter().map(|id| history.name_of(id)).collect::<Vec<_>>().join(", ")
+        };
+        ((who, alike().map(length).min().unwrap_or_default()), first.kind.participle())
+    });
+    let kinds: Vec<_> = kinds.collect();
+    let phrases = kinds.chunk_by(|first, second| first.0 == second.0).map(|alike| {
+        let ((who, time), verbs) = (&alike[0].0, alike.iter().map(|(_, verb)| *verb));
+        format!("{who} {} for {} s", verbs.collect::<Vec<_>>().join(" and "), *time as f64 / 1000.0)
+    });
+    phrases.reduce(|first, second| format!("{first}, and {second}"))
 }

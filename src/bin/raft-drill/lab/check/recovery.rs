@@ -2,22 +2,20 @@
 //! fault until then, up to the recovery timeout. A fault injected too early could hide a failure,
 //! or have no effect on a client that is still disconnected.
 
-use super::Judgement;
-use super::finding::{Finding, Rule};
 use super::probes::Inquiry;
-use crate::lab::etcd::rules::clock::Clock;
+use super::{Finding, Judgement, Rule, probes};
 use crate::lab::etcd::rules::leased_keys::{LeasedKeys, NOTICED_WITHIN};
 use crate::lab::etcd::rules::{Case, backoff_end};
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::Change;
+use crate::lab::history::{Call, Change, Fault, History, InstanceId, Method, Ms};
+use std::collections::BTreeSet;
 
 /// The rules whose findings disappear if the client recovers in time.
 const ABSENCES: [Rule; 4] =
     [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::KeepAliveStopped, Rule::RegistrationLost];
 /// A client that called within this time before an outage is expected to call again afterwards.
 const ACTIVE_WITHIN: Ms = 2000;
+/// A client uses a member if it has called that member within this time before a fault.
+const USED_WITHIN: Ms = 10_000;
 /// The longest TTL for which the lab waits until an unrenewed lease expires.
 const TTL_MAX: Ms = 30_000;
 
@@ -60,7 +58,7 @@ pub fn absences(history: &History, limit: Ms) -> Vec<Finding> {
     }
     let mut case = Case::new(history, limit);
     if limit == 0 {
-        case.fair = Clock::new(history, []);
+        case.fair = history.available().within(&(0..history.end));
     }
     let mut judgement = Judgement::default();
     case.judge_calls(&mut judgement);
@@ -97,4 +95,44 @@ impl Case<'_> {
             lease.is_kept() && lease.ttl() <= TTL_MAX && due < self.history.end && !is_lasting
         })
     }
+}
+
+/// Whether each client that used the dead member of `fault` has gone on at another member, with its
+/// calls, its keep-alives and each of its watches.
+pub fn have_moved(history: &History, fault: &Fault) -> bool {
+    let calls = || history.etcd.calls.after(|call| call.ended + USED_WITHIN < fault.from);
+    let purpose = |call: &Call| (call.client.clone(), (!call.is_unary()).then_some(call.method));
+    let moved = || calls().filter(|call| call.sent > fault.from && call.is_served());
+    let done: BTreeSet<_> = moved().map(purpose).collect();
+    let is_awaited = |call: &&Call| {
+        let runs = history.process_of(&call.client).is_some_and(|it| it.ended.is_none());
+        runs && fault.concerns(call.member) && !call.method.queues()
+    };
+    let mut broken = history
+        .etcd
+        .watches
+        .iter()
+        .filter(|it| fault.concerns(it.member) && it.ended >= fault.from);
+    calls().filter(is_awaited).all(|call| done.contains(&purpose(call)))
+        && broken.all(|watch| {
+            moved().any(|call| {
+                call.client == watch.client
+                    && call.method == Method::Watch
+                    && call.key == watch.keys.key
+            })
+        })
+}
+
+/// Whether the reads have yet to decide about a write that was acknowledged before `cutoff`.
+pub fn awaits_reads(history: &History, limit: Ms, cutoff: Ms) -> bool {
+    let ledger = &history.ledger;
+    let is_unread = |id: &InstanceId| {
+        ledger
+            .reads
+            .after(|read| read.ended < cutoff)
+            .all(|it| it.instance != *id || it.began < cutoff)
+    };
+    history.course.asks_read
+        && (ledger.acknowledgers(history.end).iter().any(is_unread)
+            || probes::audit(history, limit).is_pending(cutoff))
 }

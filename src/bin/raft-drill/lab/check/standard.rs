@@ -1,11 +1,8 @@
 //! The user's criteria for a pass, and the rules for `--max-takeover-s` and `--max-downtime-s`.
 
-use super::Judgement;
-use super::finding::{Finding, Rule};
 use super::probes::{Downtime, Failover, Lack};
-use super::wording::seconds;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
+use super::{Finding, Judgement, Rule, seconds};
+use crate::lab::history::{History, Ms};
 use std::ops::Range;
 
 #[derive(Clone)]
@@ -16,6 +13,7 @@ pub struct Standard {
     pub is_strict: bool,
     pub takeover_max: Option<Ms>,
     pub downtime_max: Option<Ms>,
+    pub staleness_max: Option<Ms>,
 }
 
 impl Standard {
@@ -25,7 +23,14 @@ impl Standard {
     /// client whose own timeout is equally long still passes.
     pub fn with_recovery_timeout(seconds: u64) -> Self {
         let (limit, tolerated) = (seconds * 1000 + 1000, Vec::new());
-        Self { limit, tolerated, is_strict: false, takeover_max: None, downtime_max: None }
+        Self {
+            limit,
+            tolerated,
+            is_strict: false,
+            takeover_max: None,
+            downtime_max: None,
+            staleness_max: None,
+        }
     }
 
     /// `slow-takeover` and `long-downtime`: a figure exceeds the user's limit. Only the time in
@@ -48,10 +53,16 @@ impl Standard {
                 self.takeover_max,
             )
         });
-        let downtimes = judgement.downtimes.iter().enumerate().filter_map(|(fault, downtime)| {
-            excess(Rule::LongDowntime, fault, downtime.as_ref()?.own, self.downtime_max)
+        let down = |fault: usize| judgement.downtimes[fault].unwrap_or_default().own;
+        // Without a known leader, the pause of the writes is all that shows of a takeover.
+        let turns = judgement.turns.iter().filter_map(|turn| {
+            excess(Rule::SlowTakeover, turn.fault, down(turn.fault), self.takeover_max)
         });
-        takeovers.chain(downtimes).collect()
+        let single = history.faults.iter().filter(|fault| !fault.is_paired());
+        let downtimes = single.filter_map(|fault| {
+            excess(Rule::LongDowntime, fault.id, down(fault.id), self.downtime_max)
+        });
+        takeovers.chain(turns).chain(downtimes).collect()
     }
 
     /// Whether a figure kept its limit only because a stall of the cluster is not counted, although
@@ -63,7 +74,9 @@ impl Standard {
             .any(|failover| spans(failover.took_while_served..failover.took, self.takeover_max))
             || downtimes.any(|(fault, downtime)| {
                 let Downtime { own, with_cluster } = downtime.unwrap_or_default();
-                fault.kind.has_goal() && spans(own..own + with_cluster, self.downtime_max)
+                fault.kind.has_goal()
+                    && !fault.is_paired()
+                    && spans(own..own + with_cluster, self.downtime_max)
             })
     }
 }
@@ -75,5 +88,5 @@ impl Default for Standard {
 }
 
 fn measured(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
-    failovers.iter().filter(|failover| !matches!(failover.lack, Some(Lack::Leader | Lack::Standby)))
+    failovers.iter().filter(|failover| failover.lack != Some(Lack::Standby))
 }

@@ -1,13 +1,10 @@
 //! The coverage of a run: which rules and faults the application's traffic has exercised.
 
-use super::finding::Rule;
+use super::Rule;
 use crate::lab::etcd::rules::Case;
 use crate::lab::etcd::rules::leased_keys::NOTICED_WITHIN;
-use crate::lab::faults::table::Proof;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{Ms, Roster};
-use crate::lab::history::traffic::{Call, Ending, Method};
+use crate::lab::faults::Proof;
+use crate::lab::history::{Call, Ending, Fault, History, Method, Ms, Roster};
 use clap::ValueEnum as _;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -70,9 +67,13 @@ impl Usage {
             Rule::DeposedHolder | Rule::SelfDeadlock | Rule::LeaseNotRenewed => {
                 tally.locks > 0 && !course.knows_leader()
             }
-            Rule::WriteRepeated => !course.asks_read && any(|call| call.plain_write().is_some()),
+            Rule::WriteRepeated => any(|call| call.plain_write().is_some()),
             Rule::WorkStopped => !course.knows_leader() && any(|call| call.write.is_some()),
-            Rule::TwoLeaders => history.instances.len() > 1 && history.roster != Roster::Discovered,
+            Rule::TwoLeaders => {
+                let is_counted =
+                    history.instances.len() > 1 && history.roster != Roster::Discovered;
+                is_counted && (course.asks_leads || !history.is_shared())
+            }
             Rule::WriteLost | Rule::WriteDoubled => course.asks_write,
             Rule::ReadWentBack
             | Rule::NoLeader
@@ -80,7 +81,12 @@ impl Usage {
             | Rule::SlowTakeover
             | Rule::LongDowntime
             | Rule::LeaseNotReleased
-            | Rule::NeedlessFailover => false,
+            | Rule::NeedlessFailover
+            | Rule::InstancesDiffer
+            | Rule::StaleRead
+            | Rule::WriteVanished
+            | Rule::ReadFailed
+            | Rule::LeaderStayed => false,
         };
         Self(Rule::value_variants().iter().copied().filter(is_used).collect())
     }
@@ -121,11 +127,14 @@ impl Tally {
             }
             Rule::WriteRepeated => (self.replies_lost, "no reply to a write was lost"),
             Rule::ReadWentBack => (self.serializable_reads, "no read was serializable"),
-            Rule::WriteLost | Rule::WriteDoubled => {
-                (self.has_audit.into(), "no --read has checked the writes")
-            }
+            Rule::WriteLost
+            | Rule::WriteDoubled
+            | Rule::InstancesDiffer
+            | Rule::StaleRead
+            | Rule::WriteVanished
+            | Rule::ReadFailed => (self.has_audit.into(), "no --read has checked the writes"),
             Rule::SlowTakeover | Rule::LongDowntime => return None,
-            Rule::LeaseNotReleased | Rule::NeedlessFailover => {
+            Rule::LeaseNotReleased | Rule::NeedlessFailover | Rule::LeaderStayed => {
                 (history.needs_failover().into(), "no leader among several instances was known")
             }
             Rule::NotReady => {
@@ -151,8 +160,11 @@ impl Case<'_> {
     /// A "Not tested" note for each fault that affected no client.
     pub fn idle_faults(&self) -> impl Iterator<Item = String> {
         self.windows().filter_map(|(fault, window)| {
-            let (number, title, why) = (fault.id + 1, fault.title(), self.miss(fault, &window)?);
-            Some(format!("Not tested: fault {number}, {title}: {why}."))
+            Some(format!(
+                "Not tested: {}: {}.",
+                self.history.mention(fault),
+                self.miss(fault, &window)?
+            ))
         })
     }
 
@@ -194,6 +206,7 @@ impl Case<'_> {
                     || watches.any(|watch| uses(watch.member, watch.requested..watch.ended));
                 (is_used, "no client used that member")
             }
+            Proof::OwnLease if fault.is_paired() => return None,
             Proof::OwnLease => {
                 let is_own = |client| self.history.instance_of(client) == fault.instance;
                 let renewals = calls.filter(|call| call.ttl_s > 0 && call.sent < fault.from);

@@ -1,34 +1,21 @@
 //! The verdict of a run, as a pure function of its history.
 
-use super::charges::Charge;
-use super::finding::Rule;
-use super::probes::{Downtime, Failover, Takeover, Writes};
-use super::standard::Standard;
-use super::tally::Tally;
-use super::wording::quoted;
-use super::{Judgement, charges, judge, proof};
-use crate::lab::etcd::rules::{Recovery, fault_at, is_login, is_starved};
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::Call;
+use super::{Charge, Judgement, Rule, Standard, charges, judge, proof, quoted};
+use crate::lab::etcd::rules::{is_login, is_starved};
+use crate::lab::history::{Call, History, Ms, fault_at};
 use clap::ValueEnum as _;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
                               endpoints in ETCD_ENDPOINTS";
-const SILENT_CONTAINERS: &str = "the containers sent no request to the lab's cluster: name their \
-     etcd with --etcd-service, or give --leads or --write for a service that needs no etcd";
-const CLOSED_COPY: &str = "; the copy's networks are closed, so if a service downloads something \
-     at its start, give --allow-network, which also opens the way to your real systems";
-const STANDS_ALONE: &str = "The application never called the cluster, so only its probes judge \
-     it, and only its instances had faults.";
+const STANDS_ALONE: &str =
+    "Only the instances had faults, because the application never called the cluster of the lab.";
 const STARVED: &str =
-    "the cluster was available for less than half of the time: is this host too busy?";
+    "the lab or its cluster stood still for half of the time: is this host too busy?";
 const HELD: &str =
     "the lab was slow to accept the application's connections: is this host too busy?";
-const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the cluster stalled \
-                       meanwhile: is this host too busy?";
+const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the lab or its \
+                       cluster stalled meanwhile: is this host too busy?";
 const NO_LIMIT: &str = "no limit was given";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
@@ -60,17 +47,10 @@ pub struct Verdict {
     pub summary: Option<String>,
     /// The grouped findings, with failures before warnings.
     pub charges: Vec<Charge>,
-    pub tally: Tally,
     /// The rules that this run did not exercise, each with the reason.
     pub untested: BTreeMap<Rule, &'static str>,
-    /// For each fault, the client that took longest to recover.
-    pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
-    pub downtimes: Vec<Option<Downtime>>,
-    pub takeovers: Vec<Option<Takeover>>,
-    pub failovers: Vec<Failover>,
-    pub writes: Writes,
-    /// Notes for the report on anything else that remained untested or unknown.
-    pub notes: Vec<String>,
+    /// The figures and the notes. Its findings have become the `charges`.
+    pub judgement: Judgement,
 }
 
 impl Verdict {
@@ -84,15 +64,26 @@ impl Verdict {
     }
 }
 
+/// A proved finding fails the run. Otherwise a gap in the evidence makes it inconclusive. Otherwise
+/// it passes. Nothing is proved if the lab itself may have done the harm.
 pub fn decide(history: &History, standard: &Standard) -> Verdict {
-    let mut judgement = judge(history, standard.limit);
-    let excesses = standard.excesses(history, &judgement);
-    let findings = std::mem::take(&mut judgement.findings).into_iter().chain(excesses);
-    let charges = charges::of(history, findings, standard);
-    let (outcome, reason) = weigh(history, standard, &judgement, &charges);
-    let reason = reason.map(|why| why + remedy_of_start(history));
-    let Judgement { tally, slowest, downtimes, takeovers, failovers, writes, mut notes, .. } =
-        judgement;
+    let mut judgement = judge(history, standard);
+    let charges =
+        charges::of(history, std::mem::take(&mut judgement.findings).into_iter(), standard);
+    let trouble = own_trouble(history, standard, &charges);
+    let failure = failure_of_commands(history, standard).filter(|_| trouble.is_none());
+    let (outcome, reason) =
+        if failure.is_some() || trouble.is_none() && is_proved(history, &charges) {
+            (Outcome::Failed, failure)
+        } else if let Some(why) = trouble.or_else(|| gap(history, standard, &judgement)) {
+            (Outcome::Inconclusive, Some(why))
+        } else {
+            (Outcome::Passed, None)
+        };
+    let course = &history.course;
+    let has_written = history.ledger.has_served_since(0);
+    let never_started = history.faults.is_empty() && !has_written && !course.is_interrupted;
+    let reason = reason.map(|why| if never_started { why + &course.start_advice } else { why });
     let is_silent = |rule: &&Rule| {
         charges.iter().flat_map(Charge::with_evidence).all(|charge| charge.finding.rule != **rule)
     };
@@ -100,92 +91,67 @@ pub fn decide(history: &History, standard: &Standard) -> Verdict {
     let lack = |rule: Rule| match rule {
         Rule::SlowTakeover if standard.takeover_max.is_none() => Some(NO_LIMIT),
         Rule::LongDowntime if standard.downtime_max.is_none() => Some(NO_LIMIT),
-        _ => tally.lack(rule, history),
+        _ => judgement.tally.lack(rule, history),
     };
     let untested = silent.filter_map(|rule| Some((*rule, lack(*rule)?))).collect();
-    let lacks = failovers.iter().filter_map(|failover| proof::lack(history, failover));
-    notes.splice(..0, lacks.map(|why| format!("Not tested: a failover: {why}.")));
-    notes.extend(history.stands_alone().then(|| STANDS_ALONE.to_owned()));
-    notes.extend(
-        history.final_exit().filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")),
-    );
-    Verdict {
-        outcome,
-        reason,
-        summary: proof::summary(history, &failovers, writes),
-        charges,
-        tally,
-        untested,
-        slowest,
-        downtimes,
-        takeovers,
-        failovers,
-        writes,
-        notes,
-    }
+    let lacks = judgement.failovers.iter().filter_map(|failover| proof::lack(history, failover));
+    let lacks = lacks.map(|why| format!("Not tested: a failover: {why}."));
+    judgement.notes.splice(..0, lacks.chain(proof::spared(history, &judgement.turns)));
+    judgement.notes.extend(history.stands_alone().then(|| STANDS_ALONE.to_owned()));
+    let unsaid = history.final_exit().into_iter().chain(course.obstacle.clone());
+    judgement.notes.extend(unsaid.filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")));
+    let summary = proof::summary(history, &judgement);
+    Verdict { outcome, reason, summary, charges, untested, judgement }
 }
 
-/// The outcome and its reason. The lab's own trouble comes first, then what fails the application,
-/// and last what a pass still lacks.
-fn weigh(
-    history: &History,
-    standard: &Standard,
-    judgement: &Judgement,
-    charges: &[Charge],
-) -> (Outcome, Option<String>) {
-    let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
+/// Why the history cannot be held against the application.
+fn own_trouble(history: &History, standard: &Standard, charges: &[Charge]) -> Option<String> {
     let course = &history.course;
-    let is_late = |at: &&Ms| **at + standard.limit > history.end;
-    let inconclusive = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
-    if let Some(why) = history.blind_spot.or(course.obstacle.as_deref()) {
-        inconclusive(why)
-    } else if let Some(why) = harm_by_counter(history, charges) {
-        inconclusive(&why)
-    } else if is_harmed_by_hold(history, standard.limit) {
-        inconclusive(HELD)
-    } else if let Some(why) = &course.failure {
-        (Outcome::Failed, Some(why.clone()))
-    } else if history.etcd.calls.is_empty() && !history.stands_alone() {
-        let why = if course.has_containers { SILENT_CONTAINERS } else { SILENT_COMMAND };
-        (Outcome::Failed, Some(why.to_owned()))
-    } else if let Some(why) = history.final_exit().filter(|_| is_deserted(history)) {
-        (Outcome::Failed, Some(format!("no instance is left: {why}")))
-    } else if course.needs_login && !history.etcd.calls.iter().any(is_login) {
-        inconclusive(NO_LOGIN)
-    } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
-        (Outcome::Failed, Some(CRASH_LOOP.to_owned()))
-    } else if charges.iter().any(is_proved) {
-        (Outcome::Failed, None)
-    } else if is_starved(history) {
-        inconclusive(STARVED)
-    } else if charges.iter().any(|charge| charge.fails) {
-        (Outcome::Failed, None)
-    } else if let Some(why) = shortfall(history) {
-        inconclusive(&why)
-    } else if let Some(why) = judgement.unsettled {
-        inconclusive(why)
-    } else if let Some(why) = proof::unproved_writes(history, judgement.writes) {
-        inconclusive(&why)
-    } else if let Some(why) =
-        proof::unproved_failover(history, &judgement.failovers, standard.is_strict)
-    {
-        inconclusive(&why)
-    } else if standard.is_blurred(history, judgement) {
-        inconclusive(BLURRED)
-    } else if !history.stands_alone() && is_idle(history) {
-        let is_trying =
-            history.etcd.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
-        inconclusive(if is_trying { UNRECOVERED } else { IDLE })
-    } else {
-        (Outcome::Passed, None)
-    }
+    let has_worked = course.failure.is_none() && (history.has_traffic() || history.stands_alone());
+    let lacks_login = course.needs_login && has_worked && !history.etcd.calls.iter().any(is_login);
+    (history.blind_spot.map(str::to_owned))
+        .or_else(|| harm_by_counter(history, charges))
+        .or_else(|| is_harmed_by_hold(history, standard.limit).then(|| HELD.to_owned()))
+        .or_else(|| lacks_login.then(|| NO_LOGIN.to_owned()))
 }
 
-/// The end of the reason, if the closed networks may have kept the containers from starting.
-fn remedy_of_start(history: &History) -> &'static str {
+/// How the user's commands have failed, apart from any finding.
+fn failure_of_commands(history: &History, standard: &Standard) -> Option<String> {
     let course = &history.course;
-    let never_started = history.faults.is_empty() && !course.is_interrupted;
-    if course.runs_closed_copy && never_started { CLOSED_COPY } else { "" }
+    let is_silent = history.etcd.calls.is_empty() && !history.stands_alone();
+    let late_crashes = course.crashes.iter().filter(|at| **at + standard.limit > history.end);
+    let last_exit = history.final_exit().filter(|_| is_deserted(history));
+    (course.failure.clone())
+        .or_else(|| is_silent.then(|| course.silence.as_deref().unwrap_or(SILENT_COMMAND).into()))
+        .or_else(|| last_exit.map(|why| format!("no instance is left: {why}")))
+        .or_else(|| (late_crashes.count() >= CRASHES_MAX).then(|| CRASH_LOOP.to_owned()))
+        .filter(|_| course.obstacle.is_none())
+}
+
+/// Whether a finding fails the run. A busy host may cause a warning, and wrong probes may cause a
+/// finding in a run that could not begin.
+fn is_proved(history: &History, charges: &[Charge]) -> bool {
+    let counts = |charge: &Charge| charge.finding.doubt.is_none() || !is_starved(history);
+    let has_begun = !history.faults.is_empty() || history.course.obstacle.is_none();
+    has_begun && charges.iter().any(|charge| charge.fails && counts(charge))
+}
+
+/// The first thing that a pass still lacks.
+fn gap(history: &History, standard: &Standard, judgement: &Judgement) -> Option<String> {
+    let is_late = |call: &Call| !call.is_served() && call.sent + standard.limit > history.end;
+    let idleness = || if history.etcd.calls.iter().any(is_late) { UNRECOVERED } else { IDLE };
+    let gaps = [
+        history.course.obstacle.clone(),
+        proof::page(&judgement.audit),
+        is_starved(history).then(|| STARVED.to_owned()),
+        shortfall(history),
+        judgement.unsettled.map(str::to_owned),
+        proof::unproved_writes(history, &judgement.audit),
+        proof::unproved_failover(history, judgement),
+        standard.is_blurred(history, judgement).then(|| BLURRED.to_owned()),
+        (!history.stands_alone() && is_idle(history)).then(|| idleness().to_owned()),
+    ];
+    gaps.into_iter().flatten().next()
 }
 
 /// Returns a reason to call the run inconclusive if the lab itself may have broken the application.
@@ -213,8 +179,8 @@ fn harm_by_counter(history: &History, charges: &[Charge]) -> Option<String> {
 /// connection waiting.
 fn is_harmed_by_hold(history: &History, limit: Ms) -> bool {
     let crash = history.course.crashes.last().filter(|_| history.course.failure.is_some());
-    history.holds.iter().any(|hold| {
-        history.etcd.calls.is_empty()
+    history.etcd.holds.iter().any(|hold| {
+        history.etcd.calls.is_empty() && !history.stands_alone()
             || crash.is_some_and(|at| (hold.start..hold.end + limit).contains(at))
     })
 }
@@ -237,7 +203,7 @@ fn shortfall(history: &History) -> Option<String> {
     (played < planned).then(|| format!("only {played} of {planned} faults were played{cause}"))
 }
 
-/// Whether all containers have exited for good.
+/// Whether all instances have exited for good.
 fn is_deserted(history: &History) -> bool {
     history.instances.iter().all(|instance| instance.final_exit.is_some())
 }
@@ -263,11 +229,10 @@ fn is_idle(history: &History) -> bool {
 mod tests {
     use super::Outcome::{Failed, Inconclusive, Passed};
     use super::*;
-    use crate::lab::check::standard::Standard;
+    use crate::lab::check::Standard;
     use crate::lab::check::tests::{call, history, read, watch};
-    use crate::lab::faults::table::Kind;
-    use crate::lab::history::fault::Fault;
-    use crate::lab::history::traffic::{Ending, Method};
+    use crate::lab::faults::Kind;
+    use crate::lab::history::{Ending, Fault, Method};
 
     fn busy() -> History {
         let mut history = history(Kind::Reset);
@@ -277,7 +242,7 @@ mod tests {
     }
 
     fn die(history: &mut History) {
-        history.etcd.calls.edit().truncate(10);
+        history.calls().truncate(10);
         history.etcd.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
     }
 
@@ -334,17 +299,12 @@ mod tests {
             ),
             ("a dead client", die, [Failed; 2], ""),
             ("a warning", repeat_events, [Passed, Failed], ""),
-            ("one call", |r| r.etcd.calls.edit().truncate(1), [Inconclusive; 2], "idle"),
-            (
-                "calls until the first fault",
-                |r| r.etcd.calls.edit().truncate(12),
-                [Inconclusive; 2],
-                "idle",
-            ),
+            ("one call", |r| r.calls().truncate(1), [Inconclusive; 2], "idle"),
+            ("calls until the first fault", |r| r.calls().truncate(12), [Inconclusive; 2], "idle"),
             (
                 "only a watch, with events",
                 |r| {
-                    r.etcd.calls.edit().truncate(1);
+                    r.calls().truncate(1);
                     r.etcd.watches.push(watch(1, 59, 0, 60_000, Ending::Cancelled));
                 },
                 [Passed; 2],
@@ -353,7 +313,7 @@ mod tests {
             (
                 "only a watch, without events",
                 |r| {
-                    r.etcd.calls.edit().truncate(1);
+                    r.calls().truncate(1);
                     r.etcd.watches.push(watch(1, 0, 0, 60_000, Ending::Cancelled));
                 },
                 [Inconclusive; 2],
@@ -362,13 +322,13 @@ mod tests {
             (
                 "a short test that is slow to exit",
                 |r| {
-                    r.etcd.calls.edit().truncate(11);
+                    r.calls().truncate(11);
                     r.end = 11_500;
                 },
                 [Passed; 2],
                 "",
             ),
-            ("no call", |r| r.etcd.calls.edit().clear(), [Failed; 2], "no request"),
+            ("no call", |r| r.calls().clear(), [Failed; 2], "no request"),
         ]);
     }
 
@@ -376,13 +336,13 @@ mod tests {
     fn closed_copy_that_does_not_start_names_the_option() {
         let names_option = |change: fn(&mut History)| {
             let mut history = History::default();
-            history.course.runs_closed_copy = true;
+            history.course.start_advice = "; give --allow-network".into();
             change(&mut history);
             decide(&history, &Standard::default()).reason.unwrap().contains("--allow-network")
         };
         assert!(names_option(|_| {}), "the containers are silent");
         assert!(names_option(|r| r.course.obstacle = Some("a container has exited".into())));
-        assert!(!names_option(|r| r.course.runs_closed_copy = false));
+        assert!(!names_option(|r| r.course.start_advice.clear()));
         assert!(!names_option(|r| r.course.is_interrupted = true));
         assert!(!names_option(|r| r.faults = busy().faults));
     }
@@ -406,6 +366,15 @@ mod tests {
                 |r| r.course.obstacle = Some("stop".into()),
                 [Inconclusive; 2],
                 "stop",
+            ),
+            (
+                "a proved finding before an interruption",
+                |r| {
+                    die(r);
+                    r.course.obstacle = Some("stop".into());
+                },
+                [Failed; 2],
+                "",
             ),
             (
                 "a command that fails for lack of TLS",
@@ -450,7 +419,7 @@ mod tests {
                 "no call",
                 |r| {
                     r.add_hold(1000..3800);
-                    r.etcd.calls.edit().clear();
+                    r.calls().clear();
                 },
                 [Inconclusive; 2],
                 "too busy",

@@ -3,10 +3,9 @@
 
 use crate::lab::etcd::rules::key_pattern;
 use crate::lab::etcd::rules::work::BUSY_TIMES;
-use crate::lab::history::History;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::instance::{Answer, Answers, Instance, InstanceId, Ms, Roster};
-use crate::lab::history::times::Times;
+use crate::lab::history::{
+    Answer, Answers, History, Instance, InstanceId, Ms, Process, Read, Roster, Times,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The application's traffic counts as steady once no new watch or key pattern has appeared for
@@ -23,6 +22,11 @@ const STEADY_WITHIN: Ms = 30_000;
 /// never become ready.
 const ALL_READY_WITHIN: Ms = 60_000;
 
+/// A list of this many numbers shows the trouble with its format, and a small page.
+const LIST_MIN: usize = 30;
+/// How long to wait for such a list. A page is known once it has stayed for the recovery timeout.
+const LIST_WITHIN: Ms = 15_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
     Ready,
@@ -30,10 +34,11 @@ pub enum Awaited {
     Instance(InstanceId),
     Leader,
     Acknowledgement,
-    Audit,
+    List,
     AllReady(InstanceId),
     SteadyTraffic,
-    /// The application works without the cluster so far.
+    /// The application works without the cluster so far. Even one that needs no cluster runs for a
+    /// moment, which shows whether its instances share the writes.
     LateRequest,
 }
 
@@ -61,7 +66,7 @@ impl Awaited {
                 let hint = unassigned.map(|process| {
                     format!(": the lab cannot tell which instance {} is", process.name)
                 });
-                format!("a request from {id}{}", hint.unwrap_or_default())
+                format!("a request from {}{}", history.name_of(id), hint.unwrap_or_default())
             }
             Self::Leader => {
                 format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
@@ -78,10 +83,15 @@ impl Awaited {
                     refusals.map(refusal).collect::<Vec<_>>().join("; ")
                 )
             }
-            Self::Audit => "--read to print the acknowledged numbers".to_owned(),
-            Self::AllReady(id) => format!("{id} to pass --ready, for at most a minute"),
+            Self::List => format!("--read to print {LIST_MIN} numbers, for at most 15 s"),
+            Self::AllReady(id) => {
+                format!("{} to pass --ready, for at most a minute", history.name_of(id))
+            }
             Self::SteadyTraffic => "a long-running client that has opened its watches".to_owned(),
-            Self::LateRequest => "a request to the cluster, for at most 10 s".to_owned(),
+            Self::LateRequest if history.course.expects_calls => {
+                "a request to the cluster, for at most 10 s".to_owned()
+            }
+            Self::LateRequest => "the instances to run for 3 s".to_owned(),
         }
     }
 }
@@ -111,20 +121,39 @@ pub fn awaited(history: &History, now: Ms) -> Option<Awaited> {
         Some(Awaited::Instance(id))
     } else if course.asks_leads && !history.instances.iter().any(Instance::leads_now) {
         Some(Awaited::Leader)
-    } else if course.asks_read
-        && history.ledger.audits.is_empty()
-        && history.ledger.has_served_since(0)
-    {
-        Some(Awaited::Audit)
+    } else if course.asks_read && history.ledger.has_served_since(0) && !has_list(history, now) {
+        Some(Awaited::List)
     } else if course.asks_write && history.ledger.acknowledgers(now).is_empty() {
         Some(Awaited::Acknowledgement)
     } else if let Some((id, _)) = late {
         Some(Awaited::AllReady(id))
     } else if !history.has_traffic() {
-        (now < up_since(history) + GROWTH_MAX).then_some(Awaited::LateRequest)
+        let wait = if course.expects_calls { GROWTH_MAX } else { QUIET };
+        (now < up_since(history) + wait).then_some(Awaited::LateRequest)
     } else {
         (!is_steady(history, now)).then_some(Awaited::SteadyTraffic)
     }
+}
+
+fn has_list(history: &History, now: Ms) -> bool {
+    let mut listings = history.ledger.listings();
+    listings.any(|(read, listing)| listing.length >= LIST_MIN || read.ended + LIST_WITHIN < now)
+}
+
+/// Why `--read` is wrong: it has printed something else twice in a row at an instance that takes
+/// writes, or has only failed for the recovery timeout `limit`.
+pub fn wrong_read(history: &History, now: Ms, limit: Ms) -> Option<String> {
+    let ledger = &history.ledger;
+    let refusal = |read: &Read| read.result.as_ref().err().cloned();
+    let is_hopeless = ledger.listings().next().is_none()
+        && ledger.reads.iter().next()?.began + limit < ledger.reads.last()?.ended;
+    ledger.acknowledgers(now).into_iter().find_map(|id| {
+        let mut latest = ledger.reads.iter().rev().filter(|read| read.instance == id).map(refusal);
+        let (last, previous) = (latest.next()??, latest.next().flatten());
+        let is_wrong =
+            is_hopeless || last.is_malformed && previous.is_some_and(|it| it.is_malformed);
+        is_wrong.then(|| format!("for {}, --read {}", history.name_of(id), last.wording))
+    })
 }
 
 /// When the application had started, and each of its probes had first succeeded.
@@ -133,7 +162,7 @@ fn up_since(history: &History) -> Ms {
         [instance.lives.first().map(|life| life.began), instance.ready.first_yes(0)]
     });
     let led = history.instances.iter().filter_map(|instance| instance.leads.first_yes(0)).min();
-    let acknowledged = history.ledger.acknowledgements(0).map(|(at, _)| at).min();
+    let acknowledged = history.ledger.acknowledged(0).next().map(|entry| entry.ended);
     of_instances.chain([led, acknowledged]).flatten().max().unwrap_or_default()
 }
 

@@ -1,6 +1,6 @@
 //! Figures and keys, as findings and reports show them.
 
-use crate::lab::history::instance::Ms;
+use crate::lab::history::Ms;
 
 pub fn seconds(ms: Ms) -> String {
     format!("{:.1} s", ms as f64 / 1000.0)
