@@ -1,11 +1,10 @@
 //! Runs the user's commands: the application, and the scripts of the probes and of `--verify`.
 
-use super::compose::exec::{Entrance, docker_error};
 use super::procfs;
 use super::procfs::{Launch, TOKEN_VARIABLE};
-use crate::lab::history::instance::{InstanceId, NUMBER_VARIABLE};
-use crate::lab::history::ledger::{Number, WRITE_VARIABLE};
-use crate::lab::run::stage::{Stage, printable};
+use crate::lab::history::{InstanceId, NUMBER_VARIABLE, Number};
+use crate::lab::run::Stage;
+use crate::lab::run::stage::printable;
 use crate::shared::launch::Process;
 use futures_util::future::try_join;
 use rustix::process::{
@@ -15,7 +14,7 @@ use std::ffi::OsStr;
 use std::io::{self, PipeReader};
 use std::os::unix::process::CommandExt as _;
 use std::pin::pin;
-use std::process::{Command, ExitStatus, Output, Stdio};
+use std::process::{Command, ExitStatus, Output};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -30,6 +29,9 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CAPTURED_BYTES_MAX: u64 = 16 << 20;
 
+/// The environment variable that passes a number to `--write`.
+pub const WRITE_VARIABLE: &str = "LAB_NUMBER";
+
 /// The variables that tell the application how to reach the lab.
 pub type Environment = Vec<(&'static str, String)>;
 
@@ -39,12 +41,17 @@ pub fn variables(id: InstanceId, number: Option<Number>) -> Environment {
     written.into_iter().chain([(NUMBER_VARIABLE, id.number())]).collect()
 }
 
+/// Replaces `$NAME` and `${NAME}` in `template` for each of the `variables`.
+pub fn expand(template: &str, variables: &[(&str, String)]) -> String {
+    variables.iter().fold(template.to_owned(), |text, (name, value)| {
+        text.replace(&format!("${{{name}}}"), value).replace(&format!("${name}"), value)
+    })
+}
+
 /// Starts commands with the lab's variables.
 pub struct Launcher {
     pub stage: Arc<Stage>,
     pub environment: Environment,
-    /// If set, the instances are containers, and the probes run inside them.
-    pub entrance: Option<Arc<Entrance>>,
     /// If set, a command's output is only recorded, and not echoed to the terminal.
     pub is_quiet: bool,
 }
@@ -82,48 +89,8 @@ impl Launcher {
         Ok(application)
     }
 
-    /// The command that runs `script` for the instance `id`.
-    pub fn script(
-        &self,
-        script: &str,
-        id: InstanceId,
-        number: Option<Number>,
-    ) -> Result<Command, String> {
-        if let Some(entrance) = &self.entrance {
-            return entrance.script(id, script, &variables(id, number));
-        }
-        let mut command = Command::new("sh");
-        command.args(["-c", script]).envs(variables(id, number));
-        Ok(command)
-    }
-
-    /// Runs a probe's `command`. Its output is discarded, unless docker's errors must be found
-    /// there.
-    pub async fn probe(&self, mut command: Command) -> Result<ExitStatus, String> {
-        if self.entrance.is_some() {
-            return Ok(self.execute(command).await?.status);
-        }
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        self.run_aside(command).await
-    }
-
-    /// Returns the output of a `script` that succeeds. The error quotes the script's last
-    /// complaint.
-    pub async fn capture(
-        &self,
-        script: &str,
-        id: InstanceId,
-        number: Option<Number>,
-    ) -> Result<Vec<u8>, String> {
-        let command = self.script(script, id, number).map_err(|why| format!("did not run: {why}"));
-        let Output { status, stdout, stderr } = self.execute(command?).await?;
-        let Some(how) = failure(Some(status)) else { return Ok(stdout) };
-        let errors = String::from_utf8_lossy(&stderr);
-        let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
-        Err(how + &complaint.map_or_default(|line| format!(" ({})", printable(line.trim()))))
-    }
-
-    async fn execute(&self, mut command: Command) -> Result<Output, String> {
+    /// Runs a probe's `command`, and collects its output.
+    pub async fn execute(&self, mut command: Command) -> Result<Output, String> {
         let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
         let ((from_output, to_output), (from_errors, to_errors)) = (pipe()?, pipe()?);
         command.stdout(to_output).stderr(to_errors);
@@ -143,11 +110,7 @@ impl Launcher {
                 }
             }
         };
-        let output = Output { status, stdout, stderr };
-        match self.entrance.as_ref().and_then(|_| docker_error(&output)) {
-            Some(why) => Err(format!("did not run: {}", printable(&why))),
-            None => Ok(output),
-        }
+        Ok(Output { status, stdout, stderr })
     }
 
     /// Runs a command whose calls to the cluster are not the application's.
@@ -280,6 +243,14 @@ impl Drop for Application {
     }
 }
 
+/// What a command has printed, if it has succeeded. The error quotes its last complaint.
+pub fn printed(Output { status, stdout, stderr }: Output) -> Result<Vec<u8>, String> {
+    let Some(how) = failure(Some(status)) else { return Ok(stdout) };
+    let errors = String::from_utf8_lossy(&stderr);
+    let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
+    Err(how + &complaint.map_or_default(|line| format!(" ({})", printable(line.trim()))))
+}
+
 /// Describes a failed exit, or returns `None` for a successful one.
 pub fn failure(status: Option<ExitStatus>) -> Option<String> {
     match status {
@@ -299,8 +270,7 @@ mod tests {
         let stage = Arc::new(Stage::new(3, 0, true));
         secrets::add("shutdown-7");
         let environment = vec![("SECRET", "shutdown-7".to_owned())];
-        let launcher =
-            Launcher { stage: stage.clone(), environment, entrance: None, is_quiet: true };
+        let launcher = Launcher { stage: stage.clone(), environment, is_quiet: true };
         let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM
             echo "up $SECRET"; while :; do sleep 0.05; done) 2>/dev/null & wait"#;
         let application = launcher.start(&["sh", "-c", script], None).unwrap();
@@ -308,8 +278,7 @@ mod tests {
             sleep(POLL_INTERVAL).await;
         }
         application.end().await;
-        let lines: Vec<_> =
-            stage.history().output.iter().map(|(_, line)| line.to_string()).collect();
+        let lines: Vec<_> = stage.history().output.iter().map(|(_, line)| line.clone()).collect();
         assert_eq!(lines, ["up [redacted]", "down"]);
     }
 }

@@ -1,7 +1,173 @@
-//! The instances of the application.
+//! The instances of the application, behind one trait: `processes` that the lab starts, the
+//! containers of a `compose` file, or `external` instances that the user runs.
+//!
+//! `command` runs a program on this host, `procfs` finds its processes, and a `relay` reaches into
+//! a container.
 
 pub mod command;
 pub mod compose;
-pub mod processes;
+mod external;
+mod processes;
 pub mod procfs;
 pub mod relay;
+
+use crate::lab::faults::Action;
+use crate::lab::history::{InstanceId, Ms, Number};
+use crate::lab::instances::command::variables;
+use crate::lab::run::{Ending, Stage};
+use std::ffi::OsString;
+use std::io;
+use std::net::SocketAddr;
+use std::process::Output;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+use tonic::async_trait;
+
+pub use command::{Environment, Launcher};
+
+const NO_ISOLATION: &str = "only a container can be isolated: use `lab run --compose`";
+
+/// The provided methods suit instances that share the lab's host and network.
+#[async_trait]
+pub trait Instances: Send + Sync {
+    /// Why the lab cannot do `action` to these instances, or `None` if it can.
+    fn obstacle(&self, action: Action) -> Option<&'static str>;
+
+    /// Connects the instances to the lab. They may start here, or in `supervise`.
+    async fn start(&self, wiring: &Wiring) -> Result<(), String>;
+
+    /// Records the starts and exits of the instances, and returns once an exit ends the run.
+    async fn supervise(&self, launcher: &Launcher) -> Ending;
+
+    /// Ends the instances after a run.
+    async fn stop(&self);
+
+    /// Returns once `action` is in effect, with the names of the programs that it has spared.
+    async fn inject(&self, id: InstanceId, action: Action) -> Result<Vec<String>, String>;
+
+    /// Undoes `action`.
+    async fn heal(&self, id: InstanceId, action: Action) -> Result<(), String>;
+
+    /// Runs the `script` of a probe for the instance. An error is no answer of the instance.
+    async fn run(
+        &self,
+        launcher: &Launcher,
+        id: InstanceId,
+        script: &str,
+        number: Option<Number>,
+    ) -> Result<Output, String> {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", script]).envs(variables(id, number));
+        launcher.execute(command).await
+    }
+
+    fn has_health_checks(&self) -> bool {
+        false
+    }
+
+    /// Like `run`, for the instance's own health check.
+    async fn check_health(&self, _: &Launcher, _: InstanceId) -> Result<Output, String> {
+        Err("the instance has no health check".to_owned())
+    }
+
+    /// Connects to `host`, as the instance would.
+    async fn dial(&self, _: InstanceId, host: &str, port: u16) -> io::Result<TcpStream> {
+        TcpStream::connect((host, port)).await
+    }
+
+    /// Runs the `script` of `--verify`, beside the instance `id` if that makes a difference.
+    async fn verify(&self, launcher: &Launcher, _: InstanceId, script: &str) -> Result<(), String> {
+        launcher.start(&["sh", "-c", script], None)?.outcome().await
+    }
+}
+
+/// What a run tests.
+pub enum Subject {
+    Command { words: Vec<OsString>, restarts_failures: bool },
+    Compose(Arc<compose::Checked>),
+    External,
+}
+
+/// What a plan must know about the instances before they exist.
+pub struct Profile {
+    /// The name of each instance, if the subject decides their number.
+    pub names: Vec<String>,
+    pub is_started_by_lab: bool,
+    /// Whether each instance has a host of its own, with a loopback address and a health check.
+    pub has_own_hosts: bool,
+    /// A command runs this many times less often than a URL is asked.
+    pub command_cost: u32,
+    /// How long the first request may take. A command may have to compile first.
+    pub request_within: Ms,
+    pub interest: Interest,
+    /// The addresses of the lab, if the instances know it under others than this host does.
+    pub front: Option<Front>,
+}
+
+/// Whether the instances will call the lab's cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Interest {
+    Likely,
+    Possible,
+    /// They have no way to it, so the lab starts no cluster.
+    Impossible,
+}
+
+pub struct Front {
+    /// The `host:port` of each member.
+    pub endpoints: Vec<String>,
+    pub balancer: String,
+    pub url: String,
+    /// The names that the cluster's certificate must have.
+    pub hosts: Vec<String>,
+}
+
+/// How the instances reach a lab that runs.
+pub struct Wiring {
+    pub environment: Environment,
+    pub members: Vec<SocketAddr>,
+    pub balancer: Option<SocketAddr>,
+    pub page: SocketAddr,
+    /// The scripts that the probes will run.
+    pub scripts: Vec<String>,
+}
+
+/// The options of one run that bear on its instances.
+#[derive(Clone, Copy)]
+pub struct Terms {
+    /// The recovery timeout.
+    pub limit: Ms,
+    /// Without a schedule, the user or the command causes the faults.
+    pub has_schedule: bool,
+    pub is_quiet: bool,
+}
+
+impl Subject {
+    pub fn profile(&self) -> Profile {
+        let on_this_host = |is_started_by_lab| Profile {
+            names: Vec::new(),
+            is_started_by_lab,
+            has_own_hosts: false,
+            command_cost: 1,
+            request_within: 300_000,
+            interest: Interest::Possible,
+            front: None,
+        };
+        match self {
+            Self::Command { .. } => on_this_host(true),
+            Self::Compose(checked) => checked.profile(),
+            Self::External => on_this_host(false),
+        }
+    }
+
+    /// The instances of one run. The value must outlive the runtime whose tasks use it.
+    pub fn instances(&self, stage: &Arc<Stage>, terms: Terms) -> Arc<dyn Instances> {
+        match self {
+            Self::Command { words, restarts_failures } => {
+                Arc::new(processes::Processes::new(stage, words, *restarts_failures, terms))
+            }
+            Self::Compose(checked) => Arc::new(compose::Project::new(stage, checked, terms)),
+            Self::External => Arc::new(external::External { stage: stage.clone() }),
+        }
+    }
+}

@@ -2,9 +2,7 @@
 
 use super::inspection::{Inspection, Status};
 use super::plan::Replica;
-use crate::lab::history::History;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::instance::{InstanceId, Ms};
+use crate::lab::history::{History, InstanceId, Ms, Process};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -116,9 +114,8 @@ impl Container {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::table::Kind;
-    use crate::lab::history::fault::Fault;
-    use crate::lab::history::instance::Instance;
+    use crate::lab::faults::Kind;
+    use crate::lab::history::{Fault, Instance};
     use serde_json::json;
 
     /// A report on a replica of the service `app`, which has been started `starts` times.

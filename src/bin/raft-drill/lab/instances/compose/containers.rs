@@ -5,12 +5,11 @@ use super::cleanup::PROJECT_LABEL;
 use super::hooks;
 use super::inspection::{Inspection, Status};
 use super::plan::Plan;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::InstanceId;
+use crate::lab::faults::Action;
+use crate::lab::history::InstanceId;
 use crate::lab::instances::relay::{Pipe, Tunnel};
 use crate::lab::report::secrets::output;
-use crate::lab::run::stage::Stage;
+use crate::lab::run::Stage;
 use crate::shared::docker;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, TryFutureExt as _};
@@ -136,7 +135,8 @@ impl Containers {
             let mut census = self.census();
             if census.update(index, fresh.clone(), &mut self.stage.history(), now) {
                 let instance = census.containers[index].instance;
-                let label = instance.map_or_else(|| fresh.name(), |id| id.to_string());
+                let label =
+                    instance.map_or_else(|| fresh.name(), |id| self.stage.history().name_of(id));
                 tokio::spawn(read_output(self.stage.clone(), fresh.clone(), label));
                 if let Some(id) = instance.filter(|_| fresh.status == Status::Alive) {
                     self.open_relay(id, fresh);
@@ -170,7 +170,7 @@ impl Containers {
         let opening = async {
             let command = relay_command(&self.project, &self.image, &options);
             let (tunnel, closed) = Tunnel::open(command).await?;
-            if self.suffers(id, Kind::Isolate) {
+            if self.suffers(id, Action::Isolate) {
                 tunnel.isolate().await?;
             }
             Ok::<_, String>((tunnel, closed))
@@ -209,9 +209,13 @@ impl Containers {
         container.ok_or_else(|| "the container does not run".to_owned())
     }
 
-    /// Whether a fault of this `kind` now hits the instance `id`.
-    pub(super) fn suffers(&self, id: InstanceId, kind: Kind) -> bool {
-        self.stage.active.borrow().iter().any(|fault| fault.kind == kind && fault.hits(id))
+    /// Whether a fault with this `action` now hits the instance `id`.
+    pub(super) fn suffers(&self, id: InstanceId, action: Action) -> bool {
+        self.stage
+            .active
+            .borrow()
+            .iter()
+            .any(|fault| fault.kind.action() == Some(action) && fault.hits(id))
     }
 
     async fn tunnel(&self, id: InstanceId) -> Result<Tunnel, String> {
@@ -269,44 +273,37 @@ impl Containers {
         Ok(())
     }
 
-    /// Does to a container what `fault` demands, and returns once that is in effect.
-    pub async fn inject(self: &Arc<Self>, fault: &Fault) -> Result<(), String> {
-        let Some(id) = fault.instance else { return Ok(()) };
-        if matches!(fault.kind, Kind::KillInstance | Kind::ColdStart) {
+    /// Returns once `action` is in effect.
+    pub async fn inject(self: &Arc<Self>, id: InstanceId, action: Action) -> Result<(), String> {
+        let kill = async {
             // Docker reports the death only after it has taken the container's network down.
             self.stage.history().instances[id.index()].end_life(self.stage.now());
-            self.command("kill", id).await?;
-        }
-        match fault.kind {
-            Kind::StopInstance => {
+            self.command("kill", id).await
+        };
+        match action {
+            Action::Stop => {
                 self.run_hooks("pre_stop", id).await;
                 self.command("stop", id).await
             }
-            Kind::ColdStart => self.start(id).await,
-            Kind::FreezeInstance => {
+            Action::Kill => kill.await,
+            Action::Restart => kill.and_then(|()| self.start(id)).await,
+            Action::Freeze => {
                 self.freezer.clone().await?.freeze(self.running(id)?.processes()).await
             }
-            Kind::Isolate => self.tunnel(id).await?.isolate().await,
-            _ => Ok(()),
+            Action::Isolate => self.tunnel(id).await?.isolate().await,
         }
     }
 
-    /// Undoes [`inject`](Self::inject), and starts a container that the fault has ended.
-    pub async fn heal(self: &Arc<Self>, fault: &Fault) -> Result<(), String> {
-        let Some(id) = fault.instance else { return Ok(()) };
+    /// Undoes [`inject`](Self::inject), and starts a container that the `action` has ended.
+    pub async fn heal(self: &Arc<Self>, id: InstanceId, action: Action) -> Result<(), String> {
         let life = self.of(id);
-        let has_ended_it = fault.kind.keeps_instance_down() || fault.kind == Kind::ColdStart;
-        if has_ended_it && matches!(life.status, Status::Exited(_)) {
-            return self.start(id).await;
-        }
-        let undoing = async {
-            match fault.kind {
-                Kind::FreezeInstance => self.freezer.clone().await?.thaw(life.processes()).await,
-                Kind::Isolate => self.tunnel(id).await?.rejoin().await,
-                _ => Ok(()),
-            }
+        let undoing = match action {
+            Action::Freeze => self.freezer.clone().await?.thaw(life.processes()).await,
+            Action::Isolate => async { self.tunnel(id).await?.rejoin().await }.await,
+            _ if matches!(life.status, Status::Exited(_)) => return self.start(id).await,
+            Action::Stop | Action::Kill | Action::Restart => Ok(()),
         };
-        match undoing.await {
+        match undoing {
             Err(why) if !self.has_ended(id, &life).await => Err(why),
             _ => Ok(()),
         }

@@ -1,8 +1,11 @@
 //! Runs the user's commands inside the container of an instance, as docker runs a health check.
 
 use super::containers::Containers;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::instance::InstanceId;
+use crate::lab::faults::Action;
+use crate::lab::history::InstanceId;
+use crate::lab::instances::Launcher;
+use crate::lab::instances::command::expand;
+use crate::lab::run::stage::printable;
 use crate::shared::docker;
 use futures_util::future::join_all;
 use std::process::{Command, Output, Stdio};
@@ -79,7 +82,7 @@ impl Entrance {
 
     /// A frozen container gets no command, because hanging commands would pile up there.
     fn exec(&self, id: InstanceId, words: &[String], set: Variables) -> Result<Command, String> {
-        if self.containers.suffers(id, Kind::FreezeInstance) {
+        if self.containers.suffers(id, Action::Freeze) {
             return Err("the container is frozen".to_owned());
         }
         let mut command = docker::command(&["exec"]);
@@ -89,9 +92,15 @@ impl Entrance {
     }
 }
 
+/// Runs a `command` of an [`Entrance`].
+pub async fn run(launcher: &Launcher, command: Result<Command, String>) -> Result<Output, String> {
+    let output = launcher.execute(command.map_err(|why| format!("did not run: {why}"))?).await?;
+    docker_error(&output).map_or(Ok(output), |why| Err(format!("did not run: {}", printable(&why))))
+}
+
 /// Docker's message, if docker could not run the command at all. Such a failure is not the
 /// application's answer.
-pub fn docker_error(output: &Output) -> Option<String> {
+fn docker_error(output: &Output) -> Option<String> {
     let mut texts =
         [&output.stderr, &output.stdout].map(|text| docker::complaint(text)).into_iter();
     let message = texts.find(|text| DOCKER_ERRORS.iter().any(|start| text.starts_with(start)));
@@ -109,13 +118,6 @@ fn split(script: &str, variables: Variables) -> Option<Vec<String>> {
             || word.split('$').skip(1).any(|rest| rest.starts_with(|c: char| c != ' '))
     };
     (!words.is_empty() && !words.iter().any(needs_shell)).then_some(words)
-}
-
-/// Replaces `$NAME` and `${NAME}` in `template` for each of the `variables`.
-pub fn expand(template: &str, variables: Variables) -> String {
-    variables.iter().fold(template.to_owned(), |text, (name, value)| {
-        text.replace(&format!("${{{name}}}"), value).replace(&format!("${name}"), value)
-    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::containers::Containers;
 use crate::lab::instances::relay::{Pipe, Tunnel};
-use crate::lab::run::stage::Stage;
+use crate::lab::run::Stage;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

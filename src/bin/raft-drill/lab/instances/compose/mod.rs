@@ -14,7 +14,7 @@ mod confinement;
 mod containers;
 mod credentials;
 mod etcd;
-pub mod exec;
+mod exec;
 mod gateway;
 mod hooks;
 mod inspection;
@@ -26,23 +26,30 @@ mod project;
 mod refusals;
 mod separation;
 
+use super::{Front, Interest, Profile};
+use crate::lab::history::Ms;
 use crate::lab::report::secrets::output;
 use crate::shared::runtime;
 use clap::Args;
 use credentials::{Scope, Variables};
 use mounts::SECTIONS;
-use plan::Wishes;
+use plan::{LAB_HOST, Plan, Wishes};
 use raft_node::cli::local_path;
 use std::path::PathBuf;
 
-pub use containers::Containers;
 pub use mounts::examine;
-pub use plan::{BALANCER_PORT, LAB_HOST, PAGE_PORT, Plan, Target};
-pub use project::{Created, Project};
+pub use plan::{BALANCER_PORT, PAGE_PORT};
+pub use project::Project;
 
 /// The variable that names the lab's image, and its default. The compose cluster has the same.
 const IMAGE_VARIABLE: &str = "NODE_IMAGE";
 const USUAL_IMAGE: &str = "raft-node";
+
+/// A command runs this many times less often than a URL, because each `docker exec` takes about
+/// 50 ms of CPU time.
+const EXEC_COST: u32 = 3;
+/// The timeout for the first request of containers, which are built by then.
+const REQUEST_WITHIN: Ms = 90_000;
 
 #[derive(Args)]
 pub struct ComposeArgs {
@@ -80,15 +87,38 @@ pub struct Cluster {
 
 /// A plan that has passed all checks.
 pub struct Checked {
-    pub plan: Plan,
+    plan: Plan,
+    /// The number of members.
+    size: usize,
+    /// The folder of the first compose file, in which Compose finds `.env`.
     directory: PathBuf,
     /// The variables from which the copy takes its secrets and configs.
     secret_variables: Variables,
 }
 
 impl Checked {
-    pub fn project(&self) -> Project<'_> {
-        Project::new(&self.plan, &self.directory, &self.secret_variables)
+    pub fn profile(&self) -> Profile {
+        let plan = &self.plan;
+        let front = Front {
+            endpoints: (0..self.size).filter_map(|member| plan.endpoint(member)).collect(),
+            balancer: format!("{LAB_HOST}:{BALANCER_PORT}"),
+            url: format!("http://{LAB_HOST}:{PAGE_PORT}"),
+            hosts: plan.gateway_hosts(),
+        };
+        let interest = match plan.gateways[..] {
+            [] => Interest::Impossible,
+            _ if plan.has_lab_host() => Interest::Possible,
+            _ => Interest::Likely,
+        };
+        Profile {
+            names: plan.names(),
+            is_started_by_lab: true,
+            has_own_hosts: true,
+            command_cost: EXEC_COST,
+            request_within: REQUEST_WITHIN,
+            interest,
+            front: Some(front),
+        }
     }
 }
 
@@ -152,6 +182,6 @@ impl ComposeArgs {
             refusals::check_mounts(&plan.model, &examined)?;
         }
         plan.notes.iter().for_each(|note| output::progress(note));
-        Ok(Some(Checked { plan, directory, secret_variables }))
+        Ok(Some(Checked { plan, size: cluster.size, directory, secret_variables }))
     }
 }

@@ -4,7 +4,7 @@
 use super::model::{entries, entries_mut, items, remove, replicas, text};
 use super::mounts::Examinations;
 use super::{confinement, etcd, refusals, separation};
-use crate::lab::history::instance::InstanceId;
+use crate::lab::history::InstanceId;
 use serde_json::{Value, json};
 
 /// The name of the gateway in a project without etcd.
@@ -109,7 +109,6 @@ impl Plan {
         } else if !tests_members {
             add_lab_host(&mut model)?;
             gateways.push(Gateway::of_lab(wishes.size));
-            notes.push("The project has no etcd, so its services get the lab's variables.".into());
         }
         if let Some(name) =
             replaced.iter().find(|name| etcd::has_password(&model["services"][name]))
@@ -139,6 +138,15 @@ impl Plan {
             service.get_mut("deploy").and_then(|deploy| remove(deploy, "restart_policy"));
         }
         Ok(Self { model, instances, gateways, image: wishes.image.clone(), is_closed, notes })
+    }
+
+    /// The name of each instance: that of its service, with a number if the service has replicas.
+    pub fn names(&self) -> Vec<String> {
+        let name = |Replica { service, number }: &Replica| {
+            let is_alone = replicas(&self.model["services"][service]) == 1;
+            if is_alone { service.clone() } else { format!("{service}-{number}") }
+        };
+        self.instances.iter().map(name).collect()
     }
 
     pub fn is_gateway(&self, service: &str) -> bool {

@@ -3,17 +3,19 @@
 use super::census::Census;
 use super::cleanup::{OWNER_LABEL, PROJECT_LABEL};
 use super::containers::{Containers, relay_command};
-use super::credentials::Variables;
 use super::exec::Entrance;
 use super::gateway::Bridge;
 use super::inspection::Inspection;
 use super::model::{entries_mut, items};
 use super::plan::{Plan, Target};
-use super::{cleanup, credentials, separation};
-use crate::lab::history::instance::{InstanceId, Ms};
+use super::{Checked, cleanup, credentials, exec, separation};
+use crate::lab::faults::Action;
+use crate::lab::history::{InstanceId, Number};
+use crate::lab::instances::command::{printed, variables};
 use crate::lab::instances::relay::Tunnel;
+use crate::lab::instances::{Instances, Launcher, Terms, Wiring};
 use crate::lab::report::secrets::output;
-use crate::lab::run::stage::Stage;
+use crate::lab::run::{Ending, Stage};
 use crate::shared::cluster::processes::temporary_directory;
 use crate::shared::docker;
 use futures_util::future::try_join_all;
@@ -21,17 +23,27 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io::{self, Seek as _};
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Output;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+use tonic::async_trait;
 
 const HOST_RELAY_OPTIONS: [&str; 4] =
     ["--network=host", "--userns=host", "--user=0", "--cap-add=NET_ADMIN"];
 const NO_HOST_RELAY: &str = "the lab cannot close the copy's networks. That needs an image of this \
     release, and a container with --network=host. To run with open networks, give --allow-network";
+
+const SILENCE: &str = "the containers sent no request to the lab's cluster: name their etcd with \
+     --etcd-service, or give --leads or --write for a service that needs no etcd";
+const CLOSED_COPY: &str = "; the copy's networks are closed, so if a service downloads something \
+     at its start, give --allow-network, which also opens the way to your real systems";
+/// If containers do not come up, the lab prints this many of their last lines.
+const LAST_LINES: usize = 20;
 
 /// Where the containers find the lab's certificates.
 const SHARED_FOLDER: &str = "/raft-lab";
@@ -41,12 +53,13 @@ const UP_WITHIN: Duration = Duration::from_mins(5);
 
 /// A name for one run of a plan. Dropping this value removes all that bears the name, so the value
 /// must outlive the runtime whose tasks use docker.
-pub struct Project<'p> {
-    pub plan: &'p Plan,
-    /// The folder of the first compose file, in which Compose finds `.env`.
-    directory: &'p Path,
-    secret_variables: &'p Variables,
-    pub name: String,
+pub struct Project {
+    stage: Arc<Stage>,
+    checked: Arc<Checked>,
+    terms: Terms,
+    name: String,
+    /// Set once the containers exist.
+    entrance: OnceLock<Entrance>,
 }
 
 /// The lab's variables that name a file, and those that name a user.
@@ -79,36 +92,120 @@ impl Provisions {
     }
 }
 
-/// A project whose containers exist, and have not started.
-pub struct Created {
-    pub entrance: Arc<Entrance>,
-    model: Value,
-    /// The container of each gateway, by service.
-    gateways: BTreeMap<String, String>,
+#[async_trait]
+impl Instances for Project {
+    fn obstacle(&self, _: Action) -> Option<&'static str> {
+        None
+    }
+
+    async fn start(&self, wiring: &Wiring) -> Result<(), String> {
+        let provisions = Provisions::new(&self.checked.plan, wiring.environment.clone());
+        let model = self.model(&provisions);
+        let gateways = self.create(&model, &provisions).await?;
+        for script in &wiring.scripts {
+            self.entrance().check(script, &variables(InstanceId::FIRST, Some(1)))?;
+        }
+        self.open_gateways(&gateways, wiring).await?;
+        if self.checked.plan.is_closed {
+            CLOSED_COPY.clone_into(&mut self.stage.history().course.start_advice);
+        }
+        let up = self.compose(&model, &["up", "--detach", "--no-recreate", "--no-build"]);
+        let late = "the project did not start in five minutes: check its `depends_on`";
+        let started = timeout(UP_WITHIN, up).await.unwrap_or_else(|_| Err(late.to_owned()));
+        self.entrance().containers.refresh().await.and(started)
+    }
+
+    /// Docker restarts the containers, and `Containers` follows them.
+    async fn supervise(&self, _: &Launcher) -> Ending {
+        std::future::pending().await
+    }
+
+    /// Dropping the project removes it. Its output was not echoed, so a failed start shows the end.
+    async fn stop(&self) {
+        let history = self.stage.history();
+        if history.faults.is_empty() && !self.terms.is_quiet {
+            let last = history.output.iter_from(history.output.len().saturating_sub(LAST_LINES));
+            last.for_each(|(_, line)| output::progress(&format!("| {line}")));
+        }
+    }
+
+    async fn inject(&self, id: InstanceId, action: Action) -> Result<Vec<String>, String> {
+        self.entrance().containers.inject(id, action).await.map(|()| Vec::new())
+    }
+
+    async fn heal(&self, id: InstanceId, action: Action) -> Result<(), String> {
+        self.entrance().containers.heal(id, action).await
+    }
+
+    async fn run(
+        &self,
+        launcher: &Launcher,
+        id: InstanceId,
+        script: &str,
+        number: Option<Number>,
+    ) -> Result<Output, String> {
+        exec::run(launcher, self.entrance().script(id, script, &variables(id, number))).await
+    }
+
+    fn has_health_checks(&self) -> bool {
+        self.entrance().has_health_checks()
+    }
+
+    async fn check_health(&self, launcher: &Launcher, id: InstanceId) -> Result<Output, String> {
+        exec::run(launcher, self.entrance().health_check(id)).await
+    }
+
+    async fn dial(&self, id: InstanceId, host: &str, port: u16) -> io::Result<TcpStream> {
+        let pipe =
+            self.entrance().containers.dial(id, host, port).await.map_err(io::Error::other)?;
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let near = TcpStream::connect(listener.local_addr()?).await?;
+        // The splice outlives the request, so that the instance sees a close and not a reset.
+        tokio::spawn(pipe.splice(listener.accept().await?.0));
+        Ok(near)
+    }
+
+    async fn verify(
+        &self,
+        launcher: &Launcher,
+        id: InstanceId,
+        script: &str,
+    ) -> Result<(), String> {
+        printed(self.run(launcher, id, script, None).await?).map(drop)
+    }
 }
 
-impl<'p> Project<'p> {
-    pub(super) fn new(
-        plan: &'p Plan,
-        directory: &'p Path,
-        secret_variables: &'p Variables,
-    ) -> Self {
-        Self {
-            plan,
-            directory,
-            secret_variables,
-            name: format!("raft-lab-{:08x}", rand::random::<u32>()),
+impl Project {
+    pub fn new(stage: &Arc<Stage>, checked: &Arc<Checked>, terms: Terms) -> Self {
+        let name = format!("raft-lab-{:08x}", rand::random::<u32>());
+        if !terms.is_quiet {
+            output::progress(&format!("The lab builds and starts the project {name}"));
         }
+        let course = &mut stage.history().course;
+        course.notes.extend(checked.plan.notes.iter().cloned());
+        course.silence = Some(SILENCE.to_owned());
+        Self {
+            stage: stage.clone(),
+            checked: checked.clone(),
+            terms,
+            name,
+            entrance: OnceLock::new(),
+        }
+    }
+
+    fn entrance(&self) -> &Entrance {
+        self.entrance.get().expect("the project has started")
     }
 
     /// The plan's model, with the project's labels and the `provisions`.
     fn model(&self, provisions: &Provisions) -> Value {
-        let (mut model, labels) = (self.plan.model.clone(), json!({PROJECT_LABEL: self.name}));
-        separation::rename_builds(&mut model, &self.name, &self.plan.image);
+        let (mut model, labels) =
+            (self.checked.plan.model.clone(), json!({PROJECT_LABEL: self.name}));
+        separation::rename_builds(&mut model, &self.name, &self.checked.plan.image);
         model["name"] = json!(self.name);
         let shares_files = !provisions.files.is_empty();
         for (name, service) in entries_mut(&mut model["services"]) {
-            let is_gateway = self.plan.is_gateway(name);
+            let is_gateway = self.checked.plan.is_gateway(name);
             service["labels"] = labels.clone();
             service["logging"] = json!({"driver": if is_gateway { "none" } else { "json-file" }});
             for (variable, value) in provisions.variables.iter().filter(|_| !is_gateway) {
@@ -143,15 +240,16 @@ impl<'p> Project<'p> {
         };
         let mut command = docker::compose();
         command.args(["--ansi=never", "--file=-", "--project-name", &self.name]);
-        command.arg("--project-directory").arg(self.directory).args(args);
-        command.envs(self.secret_variables);
+        command.arg("--project-directory").arg(&self.checked.directory).args(args);
+        command.envs(&self.checked.secret_variables);
         command.stdin(file().map_err(|why| format!("cannot write the project's copy: {why}"))?);
         docker::run(command).await.map(drop)
     }
 
     /// Starts the container that marks the project as owned, for as long as the runtime lives.
     async fn claim(&self) -> Result<(), String> {
-        let (label, image) = (format!("--label={OWNER_LABEL}={}", self.name), &self.plan.image);
+        let (label, image) =
+            (format!("--label={OWNER_LABEL}={}", self.name), &self.checked.plan.image);
         let command = relay_command(&self.name, image, &["--network=none", &label]);
         let (owner, closed) = Tunnel::open(command).await.map_err(|why| {
             format!(
@@ -167,25 +265,23 @@ impl<'p> Project<'p> {
     /// docker's filter for the project.
     async fn close_bridges(&self, ours: &str) -> Result<(), String> {
         let networks = docker::run(docker::command(&["network", "ls", "--quiet", ours])).await?;
-        let command = relay_command(&self.name, &self.plan.image, &HOST_RELAY_OPTIONS);
+        let command = relay_command(&self.name, &self.checked.plan.image, &HOST_RELAY_OPTIONS);
         let (host, _) = Tunnel::open(command).await?;
         // Docker names a bridge after the short id of its network.
         try_join_all(networks.lines().map(|id| host.close_bridge(format!("br-{id}")))).await?;
         Ok(())
     }
 
-    /// Builds the images, and creates the containers. `variables` are the lab's, with the
-    /// addresses of its own gateway. `limit` is the recovery timeout.
-    pub async fn create(
+    /// Builds the images, and creates the containers. Returns the container of each gateway, by
+    /// its service.
+    async fn create(
         &self,
-        stage: &Arc<Stage>,
-        variables: Vec<(&'static str, String)>,
-        limit: Ms,
-    ) -> Result<Created, String> {
+        model: &Value,
+        provisions: &Provisions,
+    ) -> Result<BTreeMap<String, String>, String> {
         self.claim().await?;
-        let (plan, provisions) = (self.plan, Provisions::new(self.plan, variables));
-        let model = self.model(&provisions);
-        self.compose(&model, &["up", "--no-start"]).await?;
+        let plan = &self.checked.plan;
+        self.compose(model, &["up", "--no-start"]).await?;
         let ours = format!("--filter=label={PROJECT_LABEL}={}", self.name);
         if plan.is_closed {
             self.close_bridges(&ours).await.map_err(|why| format!("{NO_HOST_RELAY} ({why})"))?;
@@ -200,35 +296,39 @@ impl<'p> Project<'p> {
         if let Some(gateway) = gateways.first() {
             try_join_all(provisions.files.iter().map(|file| share(file, &gateway.id))).await?;
         }
-        let census = Census::new(others, &plan.instances, limit);
-        let describe = |index| {
+        let census = Census::new(others, &plan.instances, self.terms.limit);
+        let describe = |(index, name): (usize, &String)| {
             let id = InstanceId::from_index(index);
-            let container = census.of_instance(id).ok_or(format!("Compose created no {id}"))?;
-            Ok::<_, String>(format!("{id} is {}", container.name()))
+            census
+                .of_instance(id)
+                .map(|_| format!("{id} is {name}"))
+                .ok_or(format!("Compose created no {name}"))
         };
-        let names: Vec<_> = (0..plan.instances.len()).map(describe).collect::<Result<_, _>>()?;
+        let names: Vec<_> =
+            plan.names().iter().enumerate().map(describe).collect::<Result<_, _>>()?;
         let note = format!("In {}, {}.", self.name, names.join(", "));
         output::progress(&note);
-        stage.history().course.notes.push(note);
-        let containers = Containers::follow(stage.clone(), &self.name, plan, census);
-        let entrance = Arc::new(Entrance::new(containers, plan.instances.len()).await);
-        let gateways = gateways.into_iter().map(|found| (found.replica.service, found.id));
-        Ok(Created { entrance, model, gateways: gateways.collect() })
+        self.stage.history().course.notes.push(note);
+        let containers = Containers::follow(self.stage.clone(), &self.name, plan, census);
+        self.entrance.set(Entrance::new(containers, plan.instances.len()).await).ok();
+        Ok(gateways.into_iter().map(|found| (found.replica.service, found.id)).collect())
     }
 
-    /// Starts the gateways, and then the project's own services. `address` gives the lab's address
-    /// for each target of a gateway.
-    pub async fn start(
+    /// Starts the containers in `gateways`, and connects their ports to the lab.
+    async fn open_gateways(
         &self,
-        stage: &Arc<Stage>,
-        created: &Created,
-        address: impl Fn(Target) -> SocketAddr,
+        gateways: &BTreeMap<String, String>,
+        wiring: &Wiring,
     ) -> Result<(), String> {
-        let (containers, address) = (&created.entrance.containers, &address);
-        let opened = self.plan.gateways.iter().map(|gateway| async move {
+        let address = |target| match target {
+            Target::Member(member) => wiring.members[member],
+            Target::Balancer => wiring.balancer.expect("a project with a gateway has a cluster"),
+            Target::Page => wiring.page,
+        };
+        let (stage, containers) = (&self.stage, &self.entrance().containers);
+        let opened = self.checked.plan.gateways.iter().map(|gateway| async move {
             let failed = |why| format!("the gateway {} did not start: {why}", gateway.service);
-            let id =
-                created.gateways.get(&gateway.service).ok_or(failed("it is missing".into()))?;
+            let id = gateways.get(&gateway.service).ok_or(failed("it is missing".into()))?;
             let attach = docker::command(&["start", "--attach", "--interactive", id]);
             let (tunnel, _) = Tunnel::open(attach).await.map_err(failed)?;
             for &(port, target) in &gateway.ports {
@@ -238,12 +338,7 @@ impl<'p> Project<'p> {
             }
             Ok::<_, String>(())
         });
-        try_join_all(opened).await?;
-        stage.history().course.runs_closed_copy = self.plan.is_closed;
-        let up = self.compose(&created.model, &["up", "--detach", "--no-recreate", "--no-build"]);
-        let late = "the project did not start in five minutes: check its `depends_on`";
-        let started = timeout(UP_WITHIN, up).await.unwrap_or_else(|_| Err(late.to_owned()));
-        containers.refresh().await.and(started)
+        try_join_all(opened).await.map(drop)
     }
 }
 
@@ -255,7 +350,7 @@ async fn share(file: &Path, gateway: &str) -> Result<(), String> {
     docker::run(command).await.map(drop)
 }
 
-impl Drop for Project<'_> {
+impl Drop for Project {
     fn drop(&mut self) {
         cleanup::remove(&self.name);
         cleanup::remove_abandoned();
