@@ -6,9 +6,8 @@
 //! to decode any other. It creates counter keys only if no watch covers a key that can be
 //! rewritten.
 
-use crate::lab::faults::testbed::Testbed;
-use crate::lab::history::History;
-use crate::lab::history::traffic::{Keys, directory};
+use super::cluster::Cluster;
+use crate::lab::history::{History, Keys, directory};
 use crate::shared::grpc;
 use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::request_op::Request;
@@ -42,16 +41,16 @@ struct Store {
     calls_seen: usize,
 }
 
-pub async fn run(testbed: &Testbed) -> ! {
+pub async fn run(cluster: &Cluster) -> ! {
     let (mut store, mut last, mut count) = (Store::default(), None::<Keys>, 0_u64);
-    while testbed.stage.history().faults.is_empty() {
+    while cluster.stage.history().faults.is_empty() {
         tokio::time::sleep(INTERVAL).await;
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
         count += 1;
         let changes: Vec<Change> = {
-            let history = &mut *testbed.stage.history();
+            let history = &mut *cluster.stage.history();
             store.follow(history);
             let rest =
                 history.etcd.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
@@ -65,7 +64,7 @@ pub async fn run(testbed: &Testbed) -> ! {
         };
         for change in changes {
             // Skip the rest of this round if a fault keeps the cluster from serving.
-            if testbed.ask(grpc::TXN, &request(&change, count)).await.is_err() {
+            if cluster.ask(grpc::TXN, &request(&change, count)).await.is_err() {
                 break;
             }
         }

@@ -1,12 +1,12 @@
 //! The background load shown on the lab's web page: one writer that retries failed puts at the next
 //! member.
 
+use super::access::Access;
+use super::cluster::Cluster;
 use super::login;
-use super::login::Passwords;
-use crate::lab::history::instance::Ms;
-use crate::lab::run::stage::Stage;
+use super::proxy::tls::Tls;
+use crate::lab::history::Ms;
 use crate::shared::grpc::{self, Endpoint, Link};
-use raft_node::net::tls::Dialling;
 use raft_node::proto::etcdserverpb::{PutRequest, PutResponse};
 use serde::Serialize;
 use std::collections::VecDeque;
@@ -41,13 +41,12 @@ impl Load {
     }
 
     /// Writes through the proxy whenever the load is turned on.
-    pub async fn run(
-        self,
-        stage: Arc<Stage>,
-        endpoints: Vec<Endpoint>,
-        tls: Option<Dialling>,
-        passwords: Option<Passwords>,
-    ) {
+    pub async fn run(self, cluster: Arc<Cluster>) -> Result<(), String> {
+        let (stage, Access { local_members, tls, passwords, .. }) =
+            (&cluster.stage, &cluster.access);
+        let tls = tls.as_ref().map(Tls::dialling).transpose()?;
+        let endpoints = local_members.iter().map(|address| address.to_string().parse());
+        let endpoints: Vec<Endpoint> = endpoints.collect::<Result<_, _>>()?;
         let (mut links, mut logins, mut member) = (Vec::new(), JoinSet::new(), 0);
         loop {
             tokio::time::sleep(INTERVAL).await;

@@ -2,12 +2,12 @@
 
 use super::proxy;
 use super::proxy::{Caller, Route};
-use crate::lab::run::stage::Stage;
+use crate::lab::history::member_name;
+use crate::lab::run::Stage;
 use crate::shared::cluster::control::{Cluster as _, Fault};
 use crate::shared::cluster::member::System;
 use crate::shared::cluster::port::Port;
 use crate::shared::cluster::processes::Processes;
-use crate::shared::cluster::processes::member_name;
 use crate::shared::grpc::Link;
 use futures_util::future::try_join_all;
 use std::net::{Ipv4Addr, SocketAddr};

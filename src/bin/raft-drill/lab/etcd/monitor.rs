@@ -1,13 +1,9 @@
 //! Records the cluster's actual state, over connections that bypass the proxy and its faults.
 
 use super::wire::LOGIN;
-use crate::lab::history::History;
-use crate::lab::history::etcd::{Election, Role};
-use crate::lab::history::instance::{InstanceId, Ms, Roster};
-use crate::lab::history::traffic::Change;
+use crate::lab::history::{Change, Election, History, Ms, Role, member_name};
 use crate::lab::instances::procfs;
-use crate::lab::run::stage::Stage;
-use crate::shared::cluster::processes::member_name;
+use crate::lab::run::Stage;
 use crate::shared::grpc::{self, CallError, Link};
 use prost::Message as _;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
@@ -49,17 +45,8 @@ async fn follow_processes(stage: Arc<Stage>) {
     loop {
         sleep(LEASES_INTERVAL).await;
         let (now, history) = (stage.now(), &mut *stage.history());
-        let mut present = BTreeSet::new();
         for process in history.etcd.processes.iter_mut().filter(|process| process.ended.is_none()) {
             process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
-            present.extend(process.instance.filter(|_| process.ended.is_none()));
-        }
-        if matches!(history.roster, Roster::Declared | Roster::Discovered) {
-            for (index, instance) in history.instances.iter_mut().enumerate() {
-                if !present.contains(&InstanceId::from_index(index)) {
-                    instance.end_life(now);
-                }
-            }
         }
     }
 }
@@ -67,7 +54,7 @@ async fn follow_processes(stage: Arc<Stage>) {
 async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: Views) {
     loop {
         let asked = stage.now();
-        let deadline = if stage.is_scheduled { BUSY_DEADLINE } else { DEADLINE / 2 };
+        let deadline = if stage.is_unattended { BUSY_DEADLINE } else { DEADLINE / 2 };
         let status = status(&link, deadline).await;
         if let Some(head) = status.as_ref().and_then(|status| status.header) {
             stage.history().etcd.ids[member] = head.member_id;
@@ -79,7 +66,7 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
             note_role(&mut stage.history(), &views, stage.voters, member, asked);
         }
         // Poll less often in `lab run`: only the interactive page shows elections in detail.
-        let interval = if stage.is_scheduled { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
+        let interval = if stage.is_unattended { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
         sleep(interval).await;
     }
 }

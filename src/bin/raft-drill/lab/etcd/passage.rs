@@ -1,7 +1,7 @@
 //! What each fault does to the bytes that pass the proxy.
 
-use crate::lab::faults::table::Kind;
-use crate::lab::history::fault::Fault;
+use crate::lab::faults::Kind;
+use crate::lab::history::Fault;
 use std::time::Duration;
 
 /// One direction of a connection.
@@ -47,8 +47,8 @@ pub fn passage(active: &[Fault], hop: Hop, size: usize) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::table::Kind;
-    use crate::lab::history::fault::Fault;
+    use crate::lab::faults::Kind;
+    use crate::lab::history::Fault;
 
     /// Lists the links that the fault blocks. For example, "01" is the link from member 0 to 1.
     fn cut(kind: Kind, member: Option<usize>, size: usize) -> String {

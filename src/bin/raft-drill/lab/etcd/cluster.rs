@@ -1,0 +1,307 @@
+//! A running cluster, and what the faults do to it.
+
+use super::access::Access;
+use super::login::Passwords;
+use super::members::Members;
+use super::monitor::BUSY_DEADLINE;
+use super::rules::lock_keys;
+use super::usage::Usage;
+use super::wire::LOGIN;
+use super::{login, monitor};
+use crate::lab::check::quoted;
+use crate::lab::faults::{Aim, Kind, Need};
+use crate::lab::history::{Fault, Ms, member_name};
+use crate::lab::run::Stage;
+use crate::shared::cluster::member::System;
+use crate::shared::cluster::survey;
+use crate::shared::grpc::{self, CallError, Link};
+use futures_util::future::{join_all, try_join_all};
+use prost::Message;
+use raft_node::proto::etcdserverpb::{
+    AuthEnableRequest, CompactionRequest, CompactionResponse, DeleteRangeRequest,
+    MoveLeaderRequest, PutRequest,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const SETTLE_WITHIN: Duration = Duration::from_mins(1);
+const DEADLINE: Duration = Duration::from_secs(5);
+/// The total timeout for one of the lab's own requests, including retries.
+const ASK_WITHIN: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A key that the lab puts and deletes before it compacts, so that the compacted revision is ahead
+/// of every watch, even of an idle key.
+const COMPACTION_KEY: &str = "raft-drill/compact";
+
+pub struct Cluster {
+    pub stage: Arc<Stage>,
+    pub access: Access,
+    members: Members,
+    links: Vec<Arc<Link>>,
+    /// The time that a client may take to recover.
+    limit: Ms,
+}
+
+impl Cluster {
+    /// Starts the members, and waits until all of them serve.
+    pub async fn start(
+        stage: Arc<Stage>,
+        members: Members,
+        access: Access,
+        limit: Ms,
+    ) -> Result<Self, String> {
+        members.start().await?;
+        let links: Vec<_> = (0..stage.size).map(|member| members.link(member)).collect();
+        monitor::start(&stage, &links);
+        let cluster = Self { stage, access, members, links, limit };
+        cluster.settle().await?;
+        if let Some(passwords) = &cluster.access.passwords {
+            cluster.demand_logins(passwords).await?;
+        }
+        Ok(cluster)
+    }
+
+    /// Why this cluster lacks what a fault needs, or `None` if it has that.
+    pub fn obstacle(&self, need: Need) -> Option<&'static str> {
+        match need {
+            Need::RaftNode if self.system() == System::Etcd => {
+                Some("an etcd member cannot restart after losing its log")
+            }
+            Need::Login if self.access.passwords.is_none() => {
+                Some("faults that invalidate tokens need --login")
+            }
+            Need::Nothing | Need::Cluster | Need::RaftNode | Need::Login => None,
+        }
+    }
+
+    async fn demand_logins(&self, passwords: &Passwords) -> Result<(), String> {
+        for link in &self.links {
+            tokio::spawn(login::stay_logged_in(link.clone(), passwords.root.clone()));
+        }
+        for (user, role) in passwords.users() {
+            self.ask("/etcdserverpb.Auth/UserAdd", &user).await?;
+            self.ask("/etcdserverpb.Auth/UserGrantRole", &role).await?;
+        }
+        self.ask(login::AUTH_ENABLE, &AuthEnableRequest {}).await?;
+        self.await_followers().await;
+        self.settle().await
+    }
+
+    pub fn system(&self) -> System {
+        self.members.system()
+    }
+
+    /// The leader that `link`'s member follows, if that member is ready.
+    async fn followed(&self, link: &Link) -> Option<u64> {
+        let is_etcd = self.system() == System::Etcd;
+        if !is_etcd && !survey::is_serving_within(link, "ready", BUSY_DEADLINE).await.ok()? {
+            return None;
+        }
+        // Also test the member with a read if it is etcd, or if the lab has a login. Otherwise skip
+        // the read, which would fail if the user has enabled authentication.
+        if is_etcd || self.access.passwords.is_some() {
+            monitor::read(link, BUSY_DEADLINE).await.ok()?;
+        }
+        Some(monitor::status(link, BUSY_DEADLINE).await?.leader)
+    }
+
+    pub async fn is_settled(&self) -> bool {
+        let followed = join_all(self.links.iter().map(|link| self.followed(link))).await;
+        let history = self.stage.history();
+        history
+            .etcd
+            .leader
+            .is_some_and(|at| followed.iter().all(|id| *id == Some(history.etcd.ids[at])))
+    }
+
+    /// Waits until all members are ready, under one leader.
+    pub async fn settle(&self) -> Result<(), String> {
+        let settled = async {
+            while !self.is_settled().await {
+                if self.stage.history().blind_spot == Some(LOGIN) {
+                    return Err(LOGIN.to_owned());
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        let late = |_| format!("the members are not ready:\n{}", self.members.last_words());
+        timeout(SETTLE_WITHIN, settled).await.map_err(late)?
+    }
+
+    /// How long to wait for members. The timeout is short in an interactive lab, where the user may
+    /// have stopped them and wants a prompt error.
+    fn member_timeout(&self) -> Duration {
+        if self.stage.is_unattended { ASK_WITHIN } else { DEADLINE }
+    }
+
+    /// Returns the leader, waiting for an election if necessary.
+    async fn leader(&self) -> Result<usize, String> {
+        let known = async {
+            loop {
+                let leader = self.stage.history().etcd.leader;
+                match leader.filter(|leader| self.stage.listening.borrow()[*leader]) {
+                    Some(leader) => return leader,
+                    None => sleep(POLL_INTERVAL).await,
+                }
+            }
+        };
+        let no_leader = |_| "the cluster has no leader".to_owned();
+        timeout(self.member_timeout(), known).await.map_err(no_leader)
+    }
+
+    /// Resolves `target` to a member's index, or to `None` for the target `all`.
+    pub async fn resolve(&self, target: &str, kind: Kind) -> Result<Option<usize>, String> {
+        let size = if kind.row().aim == Aim::Voter { self.stage.voters } else { self.stage.size };
+        let usage = self.stage.review(move |history| Usage::of(history, size)).await;
+        let Usage { busiest, watched, pinned } = usage;
+        let found = match target {
+            "all" => return Ok(None),
+            "leader" => None,
+            "follower" => Some((self.leader().await? + 1) % self.stage.voters),
+            "busiest" => busiest.or(watched),
+            "watched" => watched.or(pinned).or(busiest),
+            "pinned" => pinned.or(watched).or(busiest),
+            name => {
+                Some((0..size).find(|member| member_name(*member) == name).ok_or_else(|| {
+                    format!(
+                        "this fault has no target {name:?}: choose node1 to node{size}, leader, \
+                         follower, busiest, watched, pinned or all"
+                    )
+                })?)
+            }
+        };
+        if found.is_some() { Ok(found) } else { self.leader().await.map(Some) }
+    }
+
+    fn members_of(&self, fault: &Fault) -> impl Iterator<Item = usize> {
+        (0..self.stage.size).filter(|member| fault.concerns(*member))
+    }
+
+    /// Does to the cluster what `fault` demands, and returns once that is in effect.
+    pub async fn begin(&self, fault: &Fault) -> Result<(), String> {
+        if let Some(how) = fault.kind.of_process() {
+            try_join_all(self.members_of(fault).map(|at| self.members.inject(at, how))).await?;
+        }
+        match (fault.kind, fault.member, &self.access.passwords) {
+            (Kind::LoseDisk, Some(member), _) => self.members.wipe(member)?,
+            (Kind::TransferLeadership, Some(member), _) => {
+                let is_leader = self.leader().await? == member;
+                let transferee = (member + usize::from(is_leader)) % self.stage.voters;
+                let request =
+                    MoveLeaderRequest { target_id: self.stage.history().etcd.ids[transferee] };
+                self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
+            }
+            (Kind::DeleteKey, ..) => self.delete_keys(fault).await?,
+            (kind, _, Some(passwords)) if kind.row().need == Need::Login => {
+                self.ask("/etcdserverpb.Auth/UserChangePassword", &passwords.renewal()).await?;
+                self.await_followers().await;
+                self.stage.activate(fault);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys by which the instance of `fault` holds or awaits a lock, and notes them.
+    async fn delete_keys(&self, fault: &Fault) -> Result<(), String> {
+        let (instance, limit) = (fault.instance, self.limit);
+        let keys = self.stage.review(move |history| lock_keys(history, limit, instance)).await;
+        for key in &keys {
+            let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
+            self.ask(grpc::DELETE_RANGE, &delete).await?;
+        }
+        let names: Vec<String> = keys.iter().map(|key| quoted(key)).collect();
+        self.stage.history().faults[fault.id].note = if keys.is_empty() {
+            "the instance had no lock with a lease".to_owned()
+        } else {
+            format!("deleted: {}", names.join(", "))
+        };
+        Ok(())
+    }
+
+    /// Waits until the running members reach the leader's applied index. A timeout is ignored,
+    /// because in an interactive lab another fault may block a member.
+    async fn await_followers(&self) {
+        let applied = async |member: usize| {
+            let status = monitor::status(&self.links[member], BUSY_DEADLINE).await;
+            status.map(|status| status.raft_applied_index)
+        };
+        let all = async {
+            let mut goal = None;
+            while goal.is_none() {
+                sleep(POLL_INTERVAL).await;
+                let Ok(leader) = self.leader().await else { continue };
+                goal = applied(leader).await;
+            }
+            for member in 0..self.stage.size {
+                while self.stage.listening.borrow()[member] && applied(member).await < goal {
+                    sleep(POLL_INTERVAL).await;
+                }
+            }
+        };
+        timeout(self.member_timeout(), all).await.ok();
+    }
+
+    /// Ends `fault`, and returns a description of its effect. `leases` could have expired
+    /// during the fault.
+    pub async fn finish(&self, fault: &Fault, leases: &BTreeSet<i64>) -> Result<String, String> {
+        if let Some(how) = fault.kind.of_process() {
+            try_join_all(self.members_of(fault).map(|at| self.members.heal(at, how))).await?;
+        }
+        match fault.kind {
+            Kind::Compact => self.compact().await,
+            Kind::DeleteKey => Ok(self.stage.history().faults[fault.id].note.clone()),
+            Kind::LoseReply => {
+                let lost = std::mem::take(&mut self.stage.history().etcd.lost_replies);
+                Ok(format!("replies lost: {}", lost.len()))
+            }
+            Kind::LoseRequest => {
+                let history = self.stage.history();
+                let lost = history.etcd.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
+                Ok(format!("requests lost: {lost}"))
+            }
+            Kind::WithholdKeepAlives => {
+                let history = self.stage.history();
+                let ended = leases.iter().filter(|id| !history.etcd.ttls_s.contains_key(id));
+                Ok(format!("leases starved: {}", ended.count()))
+            }
+            _ => Ok(String::new()),
+        }
+    }
+
+    async fn compact(&self) -> Result<String, String> {
+        let key = bytes::Bytes::from(COMPACTION_KEY);
+        self.ask(grpc::PUT, &PutRequest { key: key.clone(), ..PutRequest::default() }).await?;
+        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        let revision = self.ask(grpc::DELETE_RANGE, &delete).await?;
+        let request = CompactionRequest { revision, physical: false };
+        self.ask("/etcdserverpb.KV/Compact", &request).await?;
+        self.await_followers().await;
+        Ok(format!("compacted at revision {revision}"))
+    }
+
+    /// Sends `request` to the leader, and returns the response's revision. Retries, because a busy
+    /// host or an election can make an attempt fail.
+    pub async fn ask(&self, path: &'static str, request: &impl Message) -> Result<i64, String> {
+        let deadline = Instant::now() + ASK_WITHIN;
+        loop {
+            let link = &self.links[self.leader().await?];
+            // Any response decodes as a `CompactionResponse`, whose only field is the common
+            // header.
+            match link.unary::<CompactionResponse>(path, request, DEADLINE).await {
+                Ok(response) => return Ok(response.header.map_or(0, |header| header.revision)),
+                // These errors mean that an earlier attempt was applied.
+                Err(CallError::Status { message, .. })
+                    if message.ends_with("already exists") || message.ends_with("compacted") =>
+                {
+                    return Ok(0);
+                }
+                Err(why) if Instant::now() > deadline => return Err(why.to_string()),
+                Err(_) => sleep(5 * POLL_INTERVAL).await,
+            }
+        }
+    }
+}
