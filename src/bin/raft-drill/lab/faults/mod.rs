@@ -1,19 +1,24 @@
-//! The faults: their `table`, the `schedule` of a run, and the `testbed` in which they begin and
-//! end. `outside` notices the faults that the user causes.
+//! The faults: their `table`, the `scenario` that the user names, and its `schedule`. The `testbed`
+//! aims each at its `targets`, and holds it until its `goal`. `outside` notices the faults that the
+//! user causes.
 
+mod goal;
 pub mod outside;
+pub mod scenario;
 pub mod schedule;
-pub mod table;
+mod table;
 pub mod targets;
-pub mod testbed;
+mod testbed;
 
-use crate::lab::faults::table::Kind;
-use crate::lab::history::instance::Ms;
-use crate::shared::cluster::control;
+use crate::lab::history::{Cue, Ms};
 use clap::{Args, ValueEnum};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
+
+pub use scenario::Scenario;
+pub use table::{Action, Aim, Effect, End, Group, Kind, Need, Phase, Proof, Usual};
+pub use testbed::Testbed;
 
 /// The durations that a fault may have.
 pub const DURATIONS: std::ops::RangeInclusive<Ms> = 100..=3_600_000;
@@ -41,6 +46,9 @@ pub struct Request {
     #[arg(skip)]
     #[serde(skip)]
     pub planned_ms: Option<Ms>,
+    #[arg(skip)]
+    #[serde(skip)]
+    pub cue: Cue,
 }
 
 fn injectable<'de, D: Deserializer<'de>>(from: D) -> Result<Kind, D::Error> {
@@ -60,7 +68,9 @@ fn name_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::table::Kind;
+    use crate::lab::faults::Kind;
+    use crate::shared::cluster::control;
+    use serde_json::json;
 
     #[test]
     fn lab_and_game_day_accept_the_failover_drills_names_for_the_faults_they_share() {

@@ -1,12 +1,10 @@
 //! Notices that the application has lost its leader for a reason outside the lab, such as a test's
 //! own kill, `docker stop` or `kubectl delete`.
 
-use super::table::Kind;
+use super::Kind;
 use crate::lab::check::warm_up;
 use crate::lab::check::warm_up::Awaited;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{Answer, InstanceId, Ms, Roster};
+use crate::lab::history::{Answer, Fault, History, InstanceId, Ms, Roster};
 use std::time::Duration;
 
 pub const INTERVAL: Duration = Duration::from_millis(100);
@@ -71,8 +69,7 @@ fn last_led(history: &History, id: InstanceId, since: Ms) -> Option<Ms> {
     let led = if history.course.asks_leads {
         instance.leads.periods.iter().rfind(|period| period.answer == Answer::Yes)?.last.end
     } else {
-        let own = history.ledger.acknowledgements(since).filter(|(_, other)| *other == id);
-        own.map(|(at, _)| at).max()?
+        history.ledger.acknowledged(since).rfind(|entry| entry.instance == id)?.ended
     };
     // A probe that reads a file keeps saying yes after the instance's exit.
     let led = led.min(instance.lives.last()?.ended.unwrap_or(led));
@@ -114,10 +111,8 @@ fn is_lost(history: &History, id: InstanceId, led: Ms, now: Ms, limit: Ms) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::history::etcd::Process;
-    use crate::lab::history::instance::Answer::{No, Silence, Yes};
-    use crate::lab::history::instance::{Instance, Life};
-    use crate::lab::history::traffic::Call;
+    use crate::lab::history::Answer::{No, Silence, Yes};
+    use crate::lab::history::{Call, Instance, Life, Process};
 
     /// Two local instances. The first has led until 30 s, and then gives this `answer`.
     fn history(answer: Answer) -> History {
@@ -239,7 +234,7 @@ mod tests {
         history.etcd.processes[0].pid = None;
         assert!(watcher.look(&mut history, 33_000, 11_000).is_none());
         history.instances[1].leads.add(33_000..33_001, Yes, String::new());
-        *history.etcd.calls.edit() = vec![Call { ended: 33_000, ..Call::default() }];
+        *history.calls() = vec![Call { ended: 33_000, ..Call::default() }];
         let fault = watcher.look(&mut history, 34_000, 11_000).unwrap();
         history.faults.push(fault);
         assert!(history.instances[0].is_running(), "the instance has just called");
@@ -253,7 +248,7 @@ mod tests {
             let mut history = history(Silence);
             history.etcd.processes[0].pid = None;
             history.etcd.processes[0].connections = vec![connections];
-            *history.etcd.calls.edit() = vec![Call { ended: last_call, ..Call::default() }];
+            *history.calls() = vec![Call { ended: last_call, ..Call::default() }];
             noticed(&mut history).unwrap();
             !history.instances[0].is_running()
         };

@@ -1,6 +1,6 @@
 //! The kinds of fault. Each has one row, from which all else about it follows.
 
-use crate::lab::history::instance::Ms;
+use crate::lab::history::Ms;
 use crate::shared::cluster::control::Fault as Harm;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -100,6 +100,7 @@ macro_rules! row {
 impl Kind {
     /// The columns are those of [`Row`], in their order.
     #[rustfmt::skip]
+    #[expect(clippy::match_same_arms, reason = "each kind has a row of its own")]
     pub fn row(self) -> Row {
         match self {
             Self::Stop => row!(Members, Member, Cluster, Members(Harm::Stop),
@@ -160,7 +161,7 @@ impl Kind {
 }
 
 /// Where a fault acts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Group {
     Members,
@@ -358,6 +359,18 @@ impl Kind {
     /// Whether the instance stays down until the fault ends.
     pub fn keeps_instance_down(self) -> bool {
         matches!(self.row().effect, Effect::Foreign | Effect::Instance(Action::Stop | Action::Kill))
+    }
+
+    /// What a fault of this kind has done to its instance.
+    pub fn participle(self) -> &'static str {
+        match self.action() {
+            Some(Action::Stop) => "stopped",
+            Some(Action::Kill | Action::Restart) => "killed",
+            Some(Action::Freeze) => "frozen",
+            Some(Action::Isolate) => "isolated",
+            None if self.cuts_off() => "cut off",
+            None => "lost",
+        }
     }
 
     pub fn default_target(self) -> &'static str {
