@@ -1,13 +1,12 @@
-//! `raft-drill lab`: a cluster behind a proxy, in which to test an application's failover.
+//! `raft-drill lab`: causes faults in a replicated service, and judges what its clients lose.
 //!
-//! - `setup` starts the cluster's `members` as processes, behind the `proxy`.
-//! - `compose` makes the containers of a compose file the instances, and reaches them by a `relay`.
-//! - `testbed` injects each `fault`, on a request to the `server` or on the schedule of a `run`.
-//!   `outside` notices the faults that the user causes.
-//! - `history` stores probe results and the `ledger` of writes (`application`), traffic (`wire`) and
-//!   cluster state (`monitor`).
-//! - `judge` checks the history, and creates a `finding` for each mistake of the application.
-//! - `verdict` decides whether the run passed, and `report` presents the result.
+//! Data flows one way, and `run` drives it:
+//!
+//! ```text
+//! options -> plan -> instances, faults, workload -> history -> check -> report
+//! ```
+//!
+//! `etcd` is the optional part for a service that uses etcd.
 
 mod check;
 mod etcd;
@@ -19,20 +18,18 @@ mod report;
 mod run;
 mod workload;
 
-use crate::lab::check::verdict;
-use crate::lab::check::verdict::Outcome;
+use crate::lab::check::Outcome;
 use crate::lab::instances::{compose, relay};
+use crate::lab::plan::Setup;
 use crate::lab::report::secrets::output;
 use crate::lab::report::{secrets, server, shell};
 use crate::lab::run::setup;
-use crate::lab::run::setup::{Mode, Setup};
-use crate::lab::run::waiting::interruption;
 use crate::shared::runtime;
 use crate::shared::verdict::{INCONCLUSIVE, USAGE};
 use clap::{Arg, Args, Subcommand};
+use plan::{Plan, RunArgs};
 use raft_node::cli::client::TlsFlags;
 use raft_node::cli::local_path;
-use report::Report;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -88,7 +85,7 @@ enum Command {
         #[command(flatten)]
         setup: Box<Setup>,
         #[command(flatten)]
-        run: Box<run::RunArgs>,
+        run: Box<RunArgs>,
     },
     /// Carry the lab's connections into a container's network, over standard input and output
     #[command(hide = true)]
@@ -126,13 +123,13 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
         output::progress(&format!("raft-drill: {why}"));
         ExitCode::from(USAGE)
     };
-    if let Err(why) = setup.application.check() {
-        return refuse(why);
-    }
     let outcome = match command {
-        None => serve(&setup, load).map(|()| Outcome::Passed),
-        Some(Command::Run { mut setup, run }) => match run.check(&mut setup) {
-            Ok(checked) => Ok(run.run(&setup, checked.as_ref())),
+        None => match Plan::new(setup, None) {
+            Ok(plan) => run::by_hand(&plan, load).map(|()| Outcome::Passed),
+            Err(why) => return refuse(why),
+        },
+        Some(Command::Run { setup, run }) => match Plan::new(*setup, Some(&run)) {
+            Ok(plan) => Ok(run::Run { plan: &plan, options: &run }.report()),
             Err(why) => return refuse(why),
         },
         Some(Command::Relay { ports }) => {
@@ -168,29 +165,4 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Runs an interactive lab until it is interrupted, then prints the verdict. The verdict does not
-/// affect the exit code.
-fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
-    let (stage, standard) = (setup.stage(Mode::ByHand), setup.application.standard());
-    let history = runtime::runtime().block_on(async {
-        let interrupted = interruption()?;
-        let lab = setup.start(stage.clone(), Mode::ByHand, None).await?;
-        lab.site.load.figures().running = has_load;
-        lab.print_exports();
-        output::line(&format!("The lab is ready at {}", lab.url));
-        interrupted.await;
-        stage.history().end = stage.now();
-        lab.site.testbed.heal();
-        lab.site.conclude_writes().await?;
-        let mut history = stage.history().clone();
-        history.close(stage.now());
-        Ok::<_, String>(history)
-    })?;
-    if !history.etcd.calls.is_empty() {
-        let verdict = verdict::decide(&history, &standard);
-        Report::of_open_lab(&history, &verdict).print();
-    }
-    Ok(())
 }

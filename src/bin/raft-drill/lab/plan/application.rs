@@ -1,9 +1,7 @@
-//! The application under test: its command-line options, its `command`, each `probe` of it, and
-//! the `workload` that the lab stores through it.
+//! The options that describe the application under test, and the criteria for a pass.
 
-use crate::lab::check::finding::Rule;
-use crate::lab::check::standard::Standard;
-use crate::lab::history::instance::{InstanceId, Ms, NUMBER_VARIABLE};
+use crate::lab::check::{Rule, Standard};
+use crate::lab::history::{InstanceId, Ms, NUMBER_VARIABLE};
 use crate::lab::workload::probe::Probe;
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
@@ -30,8 +28,8 @@ pub struct ApplicationArgs {
     )]
     #[arg(long, value_name = "COMMAND|URL")]
     pub write: Option<Probe>,
-    /// A shell command or a URL that prints all stored numbers, separated by white space or as a
-    /// JSON array
+    /// A shell command or a URL that prints all stored numbers, separated by white space or
+    /// commas, or as a JSON array
     #[arg(long, value_name = "COMMAND|URL", requires = "write")]
     pub read: Option<Probe>,
     /// How long a client may take to recover; the long faults last 5 s more
@@ -44,15 +42,21 @@ pub struct ApplicationArgs {
     /// Fail the run if the application is down for longer while the cluster is available
     #[arg(long = "max-downtime-s", value_name = "SECONDS", value_parser = milliseconds)]
     downtime_max: Option<Ms>,
+    /// Fail the run if an instance that leads or takes writes lacks an acknowledged number for
+    /// longer; with 0, any stale read fails [default: the recovery timeout, between the faults]
+    #[arg(long = "max-staleness-s", value_name = "SECONDS", value_parser = milliseconds)]
+    #[arg(requires = "read")]
+    staleness_max: Option<Ms>,
+    /// How long each fault of an instance lasts if no leader is known [default: 30, and 10 in the
+    /// scenario quick]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3000))]
+    pub fault_duration_s: Option<u64>,
     /// Let warnings fail the run
     #[arg(long)]
     strict: bool,
     /// Findings that never fail the run, because the application intends that behaviour
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
     tolerate: Vec<Rule>,
-    /// Whether the instances are containers, each of which has its own loopback address.
-    #[arg(skip)]
-    pub has_containers: bool,
 }
 
 fn milliseconds(seconds: &str) -> Result<Ms, String> {
@@ -69,6 +73,7 @@ impl ApplicationArgs {
             is_strict,
             takeover_max: self.takeover_max,
             downtime_max: self.downtime_max,
+            staleness_max: self.staleness_max,
             ..Standard::with_recovery_timeout(self.recovery_timeout_s)
         }
     }
@@ -78,8 +83,9 @@ impl ApplicationArgs {
     }
 
     /// Rejects a `--leads` URL that is the same for all instances, which would always show two
-    /// leaders, and a limit that nothing measures, which would always hold.
-    pub fn check(&self) -> Result<(), String> {
+    /// leaders, and a limit that nothing measures, which would always hold. Each instance may
+    /// have a host of its own.
+    pub fn check(&self, has_own_hosts: bool) -> Result<(), String> {
         let knows_leader = self.leads.is_some() || self.write.is_some();
         if self.takeover_max.is_some() && !(self.instances > Some(1) && knows_leader) {
             let why = "--max-takeover-s has nothing to measure: give --instances 2 or more, and \
@@ -89,13 +95,14 @@ impl ApplicationArgs {
         if self.read.as_ref().is_some_and(Probe::names_number) {
             return Err("--read gets no LAB_NUMBER: let it print all stored numbers".to_owned());
         }
-        if !self.has_containers {
+        // A health check, which is known only later, may stand in for `--ready`.
+        if !has_own_hosts {
             self.check_downtime(self.ready.as_ref())?;
         }
-        let is_own = |probe: &Probe| self.has_containers && probe.is_loopback_url();
+        let is_own = |probe: &Probe| has_own_hosts && probe.is_loopback_url();
         let is_shared = |probe: &Probe| probe.is_one_url() && !is_own(probe);
         if self.instances > Some(1) && self.leads.as_ref().is_some_and(is_shared) {
-            if self.has_containers {
+            if has_own_hosts {
                 let why =
                     "--leads has one host for all instances: omit the host, as in :8000/leader";
                 return Err(why.to_owned());
@@ -158,12 +165,20 @@ mod tests {
             ("--max-downtime-s=10s --write=true", false),
             ("--max-downtime-s=-1 --write=true", false),
             ("--max-downtime-s=NaN --write=true", false),
+            ("--max-staleness-s=0 --write=true --read=true", true),
+            ("--max-staleness-s=0 --write=true", false),
+            ("--fault-duration-s=1", true),
+            ("--fault-duration-s=0", false),
             ("--read=true", false),
             ("--write=$LAB_NUMBER --read=true", true),
             ("--write=true --read=$LAB_NUMBER", false),
         ] {
             let cli = Cli::try_parse_from(["lab"].into_iter().chain(options.split(' ')));
-            assert_eq!(cli.is_ok_and(|cli| cli.application.check().is_ok()), is_valid, "{options}");
+            assert_eq!(
+                cli.is_ok_and(|cli| cli.application.check(false).is_ok()),
+                is_valid,
+                "{options}"
+            );
         }
         assert_eq!(milliseconds("0.3"), Ok(300));
     }
@@ -178,8 +193,11 @@ mod tests {
             (":8000/leader", false, false),
         ] {
             let cli = Cli::try_parse_from(["lab", "--instances=2", "--leads", url]).unwrap();
-            let application = ApplicationArgs { has_containers, ..cli.application };
-            assert_eq!(application.check().is_ok(), is_valid, "{url}, {has_containers}");
+            assert_eq!(
+                cli.application.check(has_containers).is_ok(),
+                is_valid,
+                "{url}, {has_containers}"
+            );
         }
     }
 }

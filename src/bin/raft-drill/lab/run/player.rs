@@ -1,57 +1,74 @@
 //! Injects the faults of a schedule, and waits after each for the application to recover.
 
-use super::ending::Ending;
-use super::waiting;
-use crate::lab::check::recovery;
-use crate::lab::faults::Request;
+use super::{Ending, waiting};
+use crate::lab::check::probes::Roles;
+use crate::lab::check::{probes, recovery};
+use crate::lab::faults::scenario::{Cast, NO_CALLS, Selection};
 use crate::lab::faults::schedule::REST;
-use crate::lab::faults::testbed::Testbed;
-use crate::lab::history::History;
-use crate::lab::history::instance::{Instance, InstanceId, Life, Ms};
+use crate::lab::faults::{Kind, Need, Request, Scenario, Testbed, schedule};
+use crate::lab::history::{Cue, Fault, History, Instance, InstanceId, Life, Ms};
 use crate::lab::report::secrets::output;
-use crate::lab::workload::Workload;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// How often to try to start a fault. On a busy host, an election can make an attempt fail.
 const ATTEMPTS: usize = 3;
 /// The pause between attempts, which is longer than the restart delay of a failed instance.
 const RETRY_AFTER: Duration = Duration::from_millis(1100);
-/// A container that has crashed must be back within this time. Docker waits up to a minute before a
+/// An instance that has crashed must be back within this time. Docker waits up to a minute before a
 /// restart.
 const RETURN_WITHIN: Ms = 90_000;
-/// A container is back once it has run for this long.
+/// An instance is back once it has run for this long.
 const STABLE_AFTER: Ms = 3000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often to look for a successor, whose takeover may be short.
+const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(10);
+
 pub struct Player<'p> {
     pub testbed: &'p Arc<Testbed>,
-    pub workload: Option<&'p Workload>,
-    /// The time that a client may take to recover.
-    pub limit: Ms,
+    pub scenario: &'p Scenario,
+    pub seed: u64,
     pub is_quiet: bool,
 }
 
+/// What a schedule assumes about the application, and a run can show to be wrong.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Traits {
+    calls_cluster: bool,
+    shares_writes: bool,
+}
+
 impl Player<'_> {
-    /// Plays all faults of `schedule`.
-    pub async fn play(&self, schedule: &[Request]) -> Result<(), Ending> {
-        let (stage, limit) = (&self.testbed.stage, self.limit);
-        for (index, request) in schedule.iter().enumerate() {
-            if !has_target(&stage.history(), request) {
+    /// Plays all faults. If the application turns out to call the cluster or to share its writes,
+    /// the faults that this calls for are played from the start.
+    pub async fn play(&self) -> Result<(), Ending> {
+        let (stage, limit) = (&self.testbed.stage, self.testbed.limit);
+        let mut traits = self.traits(None).await?;
+        let mut schedule =
+            self.schedule(self.lack_of_leader().await.is_some_and(|it| it.needs_lock))?;
+        let mut queue = VecDeque::from(schedule.clone());
+        stage.history().course.planned = queue.len();
+        while let Some(request) = queue.pop_front() {
+            if !self.play_one(&request, &mut queue).await? {
                 continue;
             }
-            self.inject(request, schedule.len()).await.map_err(Ending::Obstacle)?;
-            self.testbed.settle().await.map_err(Ending::Obstacle)?;
-            sleep(Duration::from_millis(REST)).await;
-            self.await_restarts().await?;
-            waiting::for_recovery(stage, limit).await.map_err(Ending::Obstacle)?;
-            if index + 1 < schedule.len() {
+            self.recover().await?;
+            if !queue.is_empty() {
                 let harm = stage.review(move |history| recovery::harm(history, limit)).await;
                 stage.history().course.findings.extend(harm);
-                // An audit after each fault shows which fault has lost a write.
-                if let Some(workload) = self.workload {
-                    workload.audit().await;
+            }
+            let known = self.traits(Some(traits)).await?;
+            if std::mem::replace(&mut traits, known) != known {
+                let better =
+                    self.schedule(self.lack_of_leader().await.is_some_and(|it| it.needs_lock))?;
+                if std::mem::replace(&mut schedule, better) != schedule {
+                    queue = schedule.clone().into();
+                    let played = stage.history().faults.len();
+                    stage.history().course.planned = played + queue.len();
                 }
             }
         }
@@ -59,8 +76,130 @@ impl Player<'_> {
         self.await_restarts().await
     }
 
-    /// Waits until docker has restarted each container that has crashed. A container that still
-    /// crashes without any fault fails the run.
+    /// The faults for the application as it is known now.
+    pub fn schedule(&self, is_leaderless: bool) -> Result<Vec<Request>, Ending> {
+        let testbed = self.testbed;
+        let (instances, stands_alone) = {
+            let history = testbed.stage.history();
+            (history.instances.len(), history.stands_alone())
+        };
+        let lacks_calls = |kind: Kind| stands_alone && kind.row().need != Need::Nothing;
+        let obstacle = &|kind| testbed.obstacle(kind).or(lacks_calls(kind).then_some(NO_CALLS));
+        let cast = Cast { instances, is_leaderless: is_leaderless && instances > 1, obstacle };
+        let Selection { steps, omitted, skipped } =
+            self.scenario.select(&cast).map_err(Ending::Obstacle)?;
+        let course = &mut testbed.stage.history().course;
+        (course.omitted, course.skipped) = (omitted, skipped);
+        let aimed = |request: Request| {
+            let is_blind = cast.is_leaderless && request.needs_leader();
+            if is_blind { request.in_turn(instances).collect() } else { vec![request] }
+        };
+        let requests = schedule::plan(&steps, self.scenario.is_ordered(), self.seed, testbed.limit);
+        Ok(requests.into_iter().flat_map(aimed).collect())
+    }
+
+    /// What the run has shown so far. A list that is a page ends the run, because it proves
+    /// nothing.
+    async fn traits(&self, known: Option<Traits>) -> Result<Traits, Ending> {
+        let limit = self.testbed.limit;
+        let learn = move |history: &History| {
+            let shares_writes = known.is_some_and(|it| it.shares_writes) || history.is_shared();
+            let traits = Traits { calls_cluster: !history.stands_alone(), shares_writes };
+            probes::audit(history, limit).page.is_none().then_some(traits)
+        };
+        self.testbed.stage.review(learn).await.ok_or(Ending::CutShort)
+    }
+
+    async fn roles(&self) -> Roles {
+        let limit = self.testbed.limit;
+        self.testbed.stage.review(move |history| Roles::of(history, limit)).await
+    }
+
+    /// The roles, if they show no leader for a while. A lock shows one only once it has been held.
+    async fn lack_of_leader(&self) -> Option<Roles> {
+        let (has_instances, has_traffic) = {
+            let history = self.testbed.stage.history();
+            (history.instances.len() > 1, history.has_traffic())
+        };
+        let mut roles = self.roles().await;
+        for _ in 0..ATTEMPTS {
+            if has_instances && roles.leader.is_none() && (has_traffic || !roles.needs_lock) {
+                sleep(RETRY_AFTER).await;
+                roles = self.roles().await;
+            }
+        }
+        (has_instances && roles.leader.is_none()).then_some(roles)
+    }
+
+    /// Plays `request` to its end, with the fault of a successor that follows it in the `queue`.
+    /// Returns whether the request has had a target. If no lock shows a leader any more, each
+    /// instance gets the fault instead.
+    async fn play_one(
+        &self,
+        request: &Request,
+        queue: &mut VecDeque<Request>,
+    ) -> Result<bool, Ending> {
+        let stage = &self.testbed.stage;
+        let second = queue.pop_front_if(|next| next.cue == Cue::Successor);
+        if !has_target(&stage.history(), request) {
+            return Ok(false);
+        }
+        if request.needs_leader()
+            && let Some(roles) = self.lack_of_leader().await
+        {
+            let mut history = stage.history();
+            if roles.needs_lock && second.is_some() {
+                history.course.planned -= 2;
+            } else if roles.needs_lock {
+                request
+                    .in_turn(history.instances.len())
+                    .rev()
+                    .for_each(|turn| queue.push_front(turn));
+                history.course.planned += history.instances.len() - 1;
+            }
+            return Ok(false);
+        }
+        let holder = if second.is_some() { self.roles().await.holder } else { None };
+        let (fault, mut task) = self.inject(request).await?;
+        if let Some(second) = second
+            && let Some(id) = self.successor(&fault, holder, &task).await
+        {
+            let (_, last) = self.inject(&Request { target: Some(id.number()), ..second }).await?;
+            std::mem::replace(&mut task, last).await.ok();
+        }
+        task.await.map(|()| true).map_err(|stopped| Ending::Obstacle(stopped.to_string()))
+    }
+
+    /// The instance that begins to take over before the `task` of the `opening` ends. A lock shows
+    /// that first, if the old leader was its `holder`.
+    async fn successor(
+        &self,
+        opening: &Fault,
+        holder: Option<InstanceId>,
+        task: &JoinHandle<()>,
+    ) -> Option<InstanceId> {
+        while !task.is_finished() {
+            let roles = self.roles().await;
+            let heir = roles.holder.filter(|_| holder == opening.instance);
+            if let Some(id) = heir.into_iter().chain(roles.leader).find(|id| !opening.hits(*id)) {
+                return Some(id);
+            }
+            sleep(SUCCESSOR_INTERVAL).await;
+        }
+        None
+    }
+
+    async fn recover(&self) -> Result<(), Ending> {
+        self.testbed.settle().await.map_err(Ending::Obstacle)?;
+        sleep(Duration::from_millis(REST)).await;
+        self.await_restarts().await?;
+        waiting::for_recovery(&self.testbed.stage, self.testbed.limit)
+            .await
+            .map_err(Ending::Obstacle)
+    }
+
+    /// Waits until each instance that has crashed runs again. An instance that still crashes
+    /// without any fault fails the run.
     async fn await_restarts(&self) -> Result<(), Ending> {
         let stage = &self.testbed.stage;
         let began = stage.now();
@@ -70,7 +209,8 @@ impl Player<'_> {
             };
             if stage.now() > began + RETURN_WITHIN {
                 if crashed < began {
-                    return Err(Ending::Obstacle(format!("docker did not restart {id}")));
+                    let name = stage.history().name_of(id);
+                    return Err(Ending::Obstacle(format!("{name} was not restarted")));
                 }
                 stage.history().instances[id.index()].crash_loop = Some(began);
                 return Err(Ending::CutShort);
@@ -79,33 +219,44 @@ impl Player<'_> {
         }
     }
 
-    /// Plays one fault to its end.
-    async fn inject(&self, request: &Request, planned: usize) -> Result<(), String> {
-        let testbed = self.testbed;
-        let (earlier, mut refusal) = (testbed.stage.history().faults.len(), String::new());
+    /// Begins one fault. The task completes when the fault ends.
+    async fn inject(&self, request: &Request) -> Result<(Fault, JoinHandle<()>), Ending> {
+        let (testbed, stage) = (self.testbed, &self.testbed.stage);
+        let (earlier, mut refusal) = (stage.history().faults.len(), String::new());
         for _ in 0..ATTEMPTS {
-            testbed.settle().await?;
+            if request.cue != Cue::Successor {
+                testbed.settle().await.map_err(Ending::Obstacle)?;
+            }
             match testbed.inject(request).await {
                 Ok((fault, task)) => {
-                    if !self.is_quiet {
-                        let (number, title) = (fault.id + 1, fault.title());
-                        output::progress(&format!("fault {number} of {planned}: {title}"));
-                    }
-                    return task.await.map_err(|stopped| stopped.to_string());
+                    self.announce(&fault);
+                    return Ok((fault, task));
                 }
                 Err(why) => refusal = why,
             }
             // Do not retry a fault that was recorded, because it has already had some effect.
-            if testbed.stage.history().faults.len() > earlier {
+            if stage.history().faults.len() > earlier {
                 break;
             }
             sleep(RETRY_AFTER).await;
         }
-        Err(format!("the fault {} could not begin: {refusal}", request.kind.name()))
+        Err(Ending::Obstacle(format!(
+            "the fault {} could not begin: {refusal}",
+            request.kind.name()
+        )))
+    }
+
+    fn announce(&self, fault: &Fault) {
+        let history = self.testbed.stage.history();
+        let (number, planned, title) = (fault.id + 1, history.course.planned, fault.title());
+        let service = history.service_of(fault).map_or_default(|name| format!("for {name}, "));
+        if !self.is_quiet {
+            output::progress(&format!("fault {number} of {planned}: {service}{title}"));
+        }
     }
 }
 
-/// A container that is not yet back from a crash, with the time of that crash.
+/// An instance that is not yet back from a crash, with the time of that crash.
 fn restarting(history: &History, now: Ms) -> Option<(InstanceId, Ms)> {
     let is_stable = |life: &Life| life.ended.is_none() && life.began + STABLE_AFTER <= now;
     let is_away = |instance: &Instance| {
@@ -115,7 +266,7 @@ fn restarting(history: &History, now: Ms) -> Option<(InstanceId, Ms)> {
     away.find_map(|(id, instance)| Some((id, instance.crashed?)))
 }
 
-/// Whether `request` can still test something, although containers may have exited for good.
+/// Whether `request` can still test something, although instances may have exited for good.
 fn has_target(history: &History, request: &Request) -> bool {
     let gone = history.numbered().filter(|(_, instance)| instance.final_exit.is_some());
     let gone: Vec<InstanceId> = gone.map(|(id, _)| id).collect();
@@ -128,12 +279,12 @@ fn has_target(history: &History, request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::faults::schedule::{Scenario, plan};
+    use crate::lab::faults::Scenario;
 
     #[test]
     fn fault_is_skipped_once_too_few_containers_are_left() {
         let scenario: Scenario = "kill,kill-instance,cut-off:1".parse().unwrap();
-        let requests = plan(&scenario.steps, true, 1, 11_000);
+        let requests = schedule::plan(&scenario.steps, true, 1, 11_000);
         let mut history = History { instances: vec![Instance::default(); 3], ..History::default() };
         let rows = [[true; 3], [true, true, false], [true, false, false], [false; 3]];
         for (gone, expected) in rows.into_iter().enumerate() {

@@ -2,11 +2,8 @@
 
 use crate::lab::etcd::passage;
 use crate::lab::etcd::passage::Hop;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::etcd::Etcd;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{InstanceId, Ms};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Etcd, Fault, History, InstanceId, Ms};
 use crate::lab::instances::procfs::Launch;
 use crate::lab::report::secrets;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Output lines longer than this are split.
 const LINE_BYTES_MAX: u64 = 1 << 20;
@@ -31,13 +28,15 @@ pub struct Stage {
     pub voters: usize,
     /// Whether this is `lab run`. It uses longer timeouts, because it runs unattended and possibly
     /// on a busy CI runner.
-    pub is_scheduled: bool,
+    pub is_unattended: bool,
     /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
     /// empty.
     pub hosts: Vec<String>,
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether the proxy accepts connections for each member.
     pub listening: watch::Sender<Vec<bool>>,
+    /// Cuts the pause between two reads short, while the run waits for their result.
+    pub hurry: Notify,
     history: Mutex<History>,
     callers: Mutex<Callers>,
 }
@@ -54,7 +53,7 @@ pub struct Callers {
 }
 
 impl Stage {
-    pub fn new(voters: usize, replicas: usize, is_scheduled: bool) -> Self {
+    pub fn new(voters: usize, replicas: usize, is_unattended: bool) -> Self {
         let size = voters + replicas;
         let (ids, lanes, requests) = (vec![0; size], vec![Vec::new(); size], vec![0; size]);
         let etcd = Etcd { ids, lanes, requests, ..Etcd::default() };
@@ -63,10 +62,11 @@ impl Stage {
             began: Instant::now(),
             size,
             voters,
-            is_scheduled,
+            is_unattended,
             hosts: Vec::new(),
             active: watch::Sender::new(Vec::new()),
             listening: watch::Sender::new(vec![false; size]),
+            hurry: Notify::new(),
             history: Mutex::new(history),
             callers: Mutex::default(),
         }
@@ -82,6 +82,10 @@ impl Stage {
 
     pub fn callers(&self) -> MutexGuard<'_, Callers> {
         self.callers.lock().expect("nothing panics with this lock")
+    }
+
+    pub fn activate(&self, fault: &Fault) {
+        self.active.send_modify(|active| active.push(fault.clone()));
     }
 
     pub fn is_active(&self, kind: Kind, member: usize) -> bool {
@@ -132,7 +136,7 @@ impl Stage {
                 let shown = label.clone() + &printable(&text);
                 let mut history = stage.history();
                 history.output.keep_latest(LINES_MAX);
-                history.output.push((stage.now(), shown.into()));
+                history.output.push((stage.now(), shown));
                 drop(history);
                 if let Some(echo) = &mut echo {
                     echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();

@@ -1,11 +1,10 @@
 //! Waits for the application's start, before the first fault.
 
-use super::ending::Ending;
-use super::stage::Stage;
+use super::{Ending, Stage};
 use crate::lab::check::warm_up;
 use crate::lab::check::warm_up::Awaited;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
+use crate::lab::history::{History, Ms};
+use crate::lab::plan::Plan;
 use crate::lab::report::secrets::output;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -14,19 +13,17 @@ use tokio::time::sleep;
 const START_WITHIN: Ms = 300_000;
 /// The timeout for the first acknowledgement of an application that is otherwise up.
 const ACKNOWLEDGEMENT_WITHIN: Ms = 60_000;
-/// The timeout for the first request of containers, which are built by then.
-const REQUEST_WITHIN: Ms = 90_000;
 const NOTED_AFTER: Ms = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until the application is up, and says what is missing if that takes long.
-pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
+pub async fn wait(stage: &Stage, plan: &Plan, is_quiet: bool) -> Result<(), Ending> {
     let began = stage.now();
     let (mut current, mut since, mut is_noted) = (None, began, false);
     loop {
         sleep(POLL_INTERVAL).await;
         let (now, history) = (stage.now(), stage.history());
-        let unread = history.ledger.audits.first().and_then(|audit| audit.failure.clone());
+        let unread = warm_up::wrong_read(&history, now, plan.standard.limit);
         if let Some(why) = unread.or_else(|| history.final_exit()) {
             return Err(Ending::Obstacle(format!("before the first fault, {why}")));
         }
@@ -40,7 +37,7 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
         }
         let has_own_timeout = matches!(awaited, Awaited::Acknowledgement | Awaited::Request);
         let waited = now - if has_own_timeout { since } else { began };
-        if let Some(ending) = time_out(&history, awaited, waited) {
+        if let Some(ending) = time_out(&history, awaited, waited, plan.profile.request_within) {
             return Err(ending);
         }
     }
@@ -48,14 +45,14 @@ pub async fn wait(stage: &Stage, is_quiet: bool) -> Result<(), Ending> {
 
 /// How the run ends after it has `waited` in vain. A slow start is inconclusive, because a busy
 /// host can cause it. A command without any request fails, unless it was to show a failover.
-fn time_out(history: &History, awaited: Awaited, waited: Ms) -> Option<Ending> {
+fn time_out(history: &History, awaited: Awaited, waited: Ms, request_within: Ms) -> Option<Ending> {
     let timeout = match awaited {
         Awaited::Acknowledgement => ACKNOWLEDGEMENT_WITHIN,
-        Awaited::Request if history.course.has_containers => REQUEST_WITHIN,
-        Awaited::AllReady(_) | Awaited::Audit | Awaited::SteadyTraffic | Awaited::LateRequest => {
+        Awaited::Request => request_within,
+        Awaited::AllReady(_) | Awaited::SteadyTraffic | Awaited::LateRequest => {
             return None;
         }
-        Awaited::Ready | Awaited::Request | Awaited::Instance(_) | Awaited::Leader => START_WITHIN,
+        Awaited::Ready | Awaited::List | Awaited::Instance(_) | Awaited::Leader => START_WITHIN,
     };
     (waited >= timeout).then(|| {
         if awaited == Awaited::Request && !history.course.knows_leader() {
@@ -73,26 +70,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_have_less_time_for_their_first_request() {
-        let mut history = History::default();
-        history.course.has_containers = true;
-        assert_eq!(time_out(&history, Awaited::Request, REQUEST_WITHIN - 1), None);
-        assert_eq!(time_out(&history, Awaited::Request, REQUEST_WITHIN), Some(Ending::CutShort));
-    }
-
-    #[test]
     fn slow_start_is_inconclusive() {
         for (awaited, asks_leads, timeout, is_inconclusive) in [
             (Awaited::Ready, false, START_WITHIN, true),
             (Awaited::Leader, true, START_WITHIN, true),
             (Awaited::Acknowledgement, false, ACKNOWLEDGEMENT_WITHIN, true),
-            (Awaited::Request, true, START_WITHIN, true),
-            (Awaited::Request, false, START_WITHIN, false),
+            (Awaited::Request, true, 90_000, true),
+            (Awaited::Request, false, 90_000, false),
         ] {
             let mut history = History::default();
             history.course.asks_leads = asks_leads;
-            assert_eq!(time_out(&history, awaited, timeout - 1), None, "{awaited:?}");
-            let ending = time_out(&history, awaited, timeout).unwrap();
+            assert_eq!(time_out(&history, awaited, timeout - 1, 90_000), None, "{awaited:?}");
+            let ending = time_out(&history, awaited, timeout, 90_000).unwrap();
             assert_eq!(matches!(ending, Ending::Obstacle(_)), is_inconclusive, "{awaited:?}");
         }
     }

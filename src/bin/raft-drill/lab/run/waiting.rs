@@ -1,10 +1,10 @@
 //! Waits for the application to recover, before the next fault and before the verdict, and for a
 //! signal.
 
-use super::stage::Stage;
+use super::Stage;
 use crate::lab::check::recovery;
 use crate::lab::etcd::rules::backoff_end;
-use crate::lab::history::instance::Ms;
+use crate::lab::history::{History, Ms};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -20,14 +20,23 @@ const RECOVERY_MAX: Ms = 180_000;
 /// Waits until the application has recovered from the latest fault, or the recovery timeout `limit`
 /// has elapsed.
 pub async fn for_recovery(stage: &Stage, limit: Ms) -> Result<(), String> {
-    let recovered = async {
-        while stage.review(move |history| recovery::is_pending(history, limit)).await {
+    settle(stage, limit, move |history| recovery::is_pending(history, limit)).await
+}
+
+async fn settle(
+    stage: &Stage,
+    limit: Ms,
+    is_pending: impl Fn(&History) -> bool + Copy + Send + 'static,
+) -> Result<(), String> {
+    let settled = async {
+        while stage.review(is_pending).await {
+            stage.hurry.notify_waiters();
             sleep(REVIEW_INTERVAL).await;
         }
     };
     let late =
-        |_| "the cluster was mostly unavailable after a fault: is this host too busy?".to_owned();
-    timeout(Duration::from_millis(RECOVERY_MAX + 5 * limit), recovered).await.map_err(late)
+        |_| "the lab or its cluster stood still after a fault: is this host too busy?".into();
+    timeout(Duration::from_millis(RECOVERY_MAX + 5 * limit), settled).await.map_err(late)
 }
 
 /// Waits until all faults have ended and the recovery timeout has elapsed.
@@ -42,6 +51,13 @@ pub async fn for_verdict(stage: &Stage, limit: Ms) -> Result<(), String> {
         sleep(REVIEW_INTERVAL).await;
     }
     for_recovery(stage, limit).await
+}
+
+/// Waits until the reads have decided about all writes so far. If they never do, the verdict says
+/// so.
+pub async fn for_reads(stage: &Stage, limit: Ms) {
+    let cutoff = stage.now() + 1;
+    settle(stage, limit, move |history| recovery::awaits_reads(history, limit, cutoff)).await.ok();
 }
 
 /// Returns a future that completes on the first SIGINT, SIGTERM or SIGHUP.

@@ -1,0 +1,46 @@
+//! The options that only `lab run` has.
+
+use crate::lab::faults::Scenario;
+use crate::lab::instances::compose::ComposeArgs;
+use clap::{ArgGroup, Args};
+use raft_node::cli::local_path;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+#[derive(Args)]
+#[command(group = ArgGroup::new("application").args(["command", "compose"]))]
+pub struct RunArgs {
+    #[command(flatten)]
+    pub compose: ComposeArgs,
+    /// usual, quick, all, members, network, clients, protocol, instances, or FAULT with an optional
+    /// :TARGET and :DURATION, as in kill:node1:30s; or several, with commas. With none, you or the
+    /// command cause the faults
+    #[arg(long, default_value = "usual", value_name = "NAME")]
+    pub scenario: Scenario,
+    /// Decides the order, the targets and the durations of the faults
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    pub seed: u64,
+    /// A shell command that must succeed after the faults, while the application still runs
+    #[arg(long, value_name = "COMMAND")]
+    pub verify: Option<String>,
+    /// Keep changing the keys that the application watches
+    #[arg(long)]
+    pub change_watched: bool,
+    /// Start the application again if it fails, as Kubernetes does
+    #[arg(long)]
+    pub restart: bool,
+    /// After a failure, find the fewest faults that repeat each finding, by further runs
+    #[arg(long, requires = "application")]
+    pub reduce: bool,
+    /// Where report.html, junit.xml, verdict.json and history.json are written
+    #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
+    #[arg(value_parser = local_path())]
+    pub report: PathBuf,
+    /// The address of the manual, to which the findings then link
+    #[arg(long, value_name = "URL")]
+    pub manual: Option<String>,
+    /// The application, with its arguments. Without a command, the lab waits for clients at the
+    /// address of --listen
+    #[arg(required_unless_present_any = ["listen", "compose"], last = true)]
+    pub command: Vec<OsString>,
+}
