@@ -1,12 +1,9 @@
 //! What happened around a finding: faults, the client's calls, and the application's output.
 
-use crate::lab::check::finding::Finding;
-use crate::lab::check::wording::quoted;
-use crate::lab::etcd::rules::fault_at;
-use crate::lab::history::History;
-use crate::lab::history::instance::{Answer, Ms};
-use crate::lab::history::traffic::{Call, Ending, Method, Watch};
-use crate::shared::cluster::processes::member_name;
+use crate::lab::check::{Finding, quoted};
+use crate::lab::history::{
+    Answer, Call, Ending, History, Method, Ms, Watch, fault_at, member_name,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far an excerpt extends to one side of a finding.
@@ -82,14 +79,14 @@ fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
 /// The moments near `at` at which an instance began or ceased to acknowledge writes.
 fn of_writes(history: &History, at: Ms) -> Vec<Line> {
     let mut latest = BTreeMap::new();
-    let entries = history.ledger.sent_since(at.saturating_sub(BEFORE.time)).iter();
-    let turns = entries.take_while(|entry| entry.sent < at + AFTER.time).filter_map(|entry| {
-        let is_acknowledged = entry.acknowledged().is_some();
+    let entries = history.ledger.entries.after(|entry| entry.ended + BEFORE.time < at);
+    let turns = entries.take_while(|entry| entry.ended < at + AFTER.time).filter_map(|entry| {
+        let is_acknowledged = entry.is_acknowledged;
         latest.insert(entry.instance, is_acknowledged).filter(|was| *was != is_acknowledged)?;
         let how = if is_acknowledged { "succeeds" } else { "fails" };
         let text =
             format!("{}: --write {how}, from {} on", history.name_of(entry.instance), entry.number);
-        Some((entry.acknowledged().unwrap_or(entry.sent), text))
+        Some((if is_acknowledged { entry.ended } else { entry.sent }, text))
     });
     turns.collect()
 }
@@ -142,7 +139,7 @@ fn of_instances(history: &History, at: Ms) -> Vec<Line> {
     let failures = history.etcd.calls.iter().filter(is_failure).map(|call| {
         let (sent, text) = of_call(call, history.end);
         let id = history.instance_of(&call.client);
-        (sent, format!("{}: {text}", id.map_or(call.client.to_string(), |id| id.to_string())))
+        (sent, format!("{}: {text}", id.map_or(call.client.to_string(), |id| history.name_of(id))))
     });
     [around(at, answers.into_iter()), around(at, changes), around(at, failures)].concat()
 }

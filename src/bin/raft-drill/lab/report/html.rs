@@ -1,12 +1,9 @@
 //! The report as one HTML page, without a script or an external resource.
 
 use super::{Report, escaped};
-use crate::lab::check::probes;
 use crate::lab::check::probes::{Mark, State};
-use crate::lab::check::verdict::Outcome;
-use crate::lab::history::etcd::Role;
-use crate::lab::history::instance::Ms;
-use crate::shared::cluster::processes::member_name;
+use crate::lab::check::{Outcome, probes};
+use crate::lab::history::{Ms, Role, member_name};
 use crate::shared::html::{PAGE, STYLE};
 use std::fmt::{self, Write as _};
 use std::ops::Range;
@@ -54,7 +51,7 @@ impl From<Mark> for Paint {
 }
 
 /// The columns about the application follow the fault's name, so that a phone shows them.
-const FIRST_COLUMNS: [&str; 3] = ["fault", "takeover", "down"];
+const FIRST_COLUMNS: [&str; 4] = ["fault", "service", "takeover", "down"];
 
 type Lane = (String, Vec<(Paint, Range<Ms>)>);
 
@@ -76,7 +73,7 @@ impl Report<'_> {
             escaped(&self.title),
         )?;
         if let (Some(_), Some(summary)) = (&self.verdict.reason, &self.verdict.summary) {
-            writeln!(out, "<p>{summary}</p>")?;
+            writeln!(out, "<p>{}</p>", escaped(summary))?;
         }
         self.write_timeline(out)?;
         self.write_findings(out)?;
@@ -114,19 +111,18 @@ impl Report<'_> {
 
     fn write_table(&self, out: &mut String) -> fmt::Result {
         write!(out, "<h2>Faults</h2>\n<figure><table><tr>")?;
-        let head = self.head();
+        let (head, rows) = self.table();
         let mut order: Vec<usize> = (0..head.len()).collect();
         order.sort_by_key(|at| FIRST_COLUMNS.iter().take_while(|name| **name != head[*at]).count());
         order.iter().try_for_each(|at| write!(out, "<th>{}</th>", head[*at]))?;
-        for fault in &self.history.faults {
+        for (fault, row) in self.history.faults.iter().zip(rows) {
             write!(out, "</tr>\n<tr title=\"{}\">", escaped(&fault.kind.help()))?;
-            let row = self.row(fault);
             order.iter().try_for_each(|at| write!(out, "<td>{}</td>", escaped(&row[*at])))?;
         }
         writeln!(
             out,
             "</tr></table></figure>\n<p class=\"faint\">{}</p>",
-            self.captions().join(" ")
+            self.captions(&head).join(" ")
         )
     }
 
@@ -142,10 +138,12 @@ impl Report<'_> {
         };
         let instance = |lane: probes::Lane| {
             let periods = lane.periods.into_iter().map(|(state, time)| (state.into(), time));
-            let marks = probes::marks(history, lane.id, 0).into_iter();
+            let marks =
+                probes::marks(history, &self.verdict.judgement.audit, lane.id, 0).into_iter();
             (lane.name, periods.chain(marks.map(|(mark, time)| (mark.into(), time))).collect())
         };
-        let members: Vec<Lane> = (0..history.etcd.lanes.len()).map(member).collect();
+        let shown = (0..history.etcd.lanes.len()).filter(|_| !history.ignores_cluster());
+        let members: Vec<Lane> = shown.map(member).collect();
         let instances: Vec<Lane> = probes::lanes(history, end).into_iter().map(instance).collect();
 
         write!(out, "<h2>Timeline</h2>\n<figure class=\"timeline\"><div class=\"faults\">")?;
@@ -154,7 +152,7 @@ impl Report<'_> {
             write!(
                 out,
                 "<span {place} title=\"{}\"><i>{number}</i></span>",
-                escaped(&fault.title())
+                escaped(&history.mention(fault))
             )?;
         }
         writeln!(out, "</div>")?;

@@ -1,8 +1,7 @@
 //! The report as `JUnit` XML.
 
 use super::{Report, escaped};
-use crate::lab::check::finding::Rule;
-use crate::lab::check::verdict::{Outcome, Verdict};
+use crate::lab::check::{Outcome, Rule, Verdict};
 use clap::ValueEnum as _;
 use std::fmt::{self, Write as _};
 
@@ -30,7 +29,8 @@ impl Report<'_> {
             };
             (rule.name(), result(texts(*rule, true), skip), texts(*rule, false))
         };
-        let mut cases: Vec<_> = Rule::value_variants().iter().map(case).collect();
+        let applies = |rule: &&Rule| rule.needs_no_traffic() || !self.history.stands_alone();
+        let mut cases: Vec<_> = Rule::value_variants().iter().filter(applies).map(case).collect();
         let command = result(reason.clone().unwrap_or_default(), None);
         cases.push(("command".to_owned(), command, self.coverage().join("\n")));
         let [failures, errors, skipped] = ["failure", "error", "skipped"].map(|tag| {

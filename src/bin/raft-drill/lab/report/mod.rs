@@ -8,19 +8,15 @@ pub mod secrets;
 pub mod server;
 pub mod shell;
 
-use crate::lab::check::charges::Charge;
-use crate::lab::check::finding::{Finding, Rule};
 use crate::lab::check::probes::{Downtime, Takeover};
-use crate::lab::check::proof;
-use crate::lab::check::verdict::{Outcome, Verdict};
-use crate::lab::check::wording::{quoted, seconds};
-use crate::lab::etcd::rules::{Recovery, fault_at};
-use crate::lab::history::History;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
+use crate::lab::check::{
+    Charge, Finding, Judgement, Outcome, Rule, Verdict, proof, quoted, seconds,
+};
+use crate::lab::etcd::rules::Recovery;
+use crate::lab::history::{Cue, Fault, History, Ledger, Ms, Process, fault_at};
 use crate::lab::report::secrets::output;
 use chrono::{DateTime, Local, SecondsFormat};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,12 +25,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 const WAIT: &str = "The wait is the longest time that any client waited for a successful call \
      while the cluster was available.";
-const DOWN: &str = "Down is the time in which the cluster was available, but no instance was \
-     ready. Downtime during which the cluster was unavailable too is in brackets.";
-const PAUSE: &str = "Down is the longest pause between two acknowledged writes. The part of that \
-     pause in which the cluster was unavailable too is in brackets.";
+const DOWN: &str = "Down is the time in which no instance was ready.";
+const PAUSE: &str = "Down is the longest pause between two acknowledged writes.";
+const BRACKETS: &str = "The part of it in which the cluster was unavailable too is in brackets.";
 const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
                         A dash means that the leader stayed, and \"none\" that no instance led.";
+
+const COLUMNS: [&str; 9] =
+    ["fault", "began", "lasted", "service", "wait", "client", "down", "takeover", "note"];
 
 type Figures = (Option<(Recovery, Arc<str>)>, Option<Downtime>, Option<Takeover>);
 
@@ -89,9 +87,27 @@ impl<'r> Report<'r> {
     }
 
     /// The name and the content of each file.
-    pub fn files(&self) -> [(&'static str, String); 3] {
+    pub fn files(&self) -> [(&'static str, String); 4] {
         let html = self.render(Self::write_html);
-        [("report.html", html), ("junit.xml", self.junit()), ("verdict.json", self.json())]
+        [
+            ("report.html", html),
+            ("junit.xml", self.junit()),
+            ("verdict.json", self.json()),
+            ("history.json", self.saved()),
+        ]
+    }
+
+    /// The history without the traffic, from which a check can judge the run again.
+    fn saved(&self) -> String {
+        #[derive(Serialize)]
+        struct Saved<'s> {
+            #[serde(flatten)]
+            rest: Value,
+            ledger: &'s Ledger,
+        }
+        let saved =
+            Saved { rest: secrets::redact_json(json!(self.history)), ledger: &self.history.ledger };
+        serde_json::to_string(&saved).expect("a history always serializes")
     }
 
     /// Each fault as JSON for the API, with the slowest client's wait, the application's downtime
@@ -112,7 +128,7 @@ impl<'r> Report<'r> {
             };
             all["successor"] = successor;
             all["takeover_ms"] = takeover_ms;
-            let mut tested = proof::tested(&self.verdict.failovers);
+            let mut tested = proof::tested(&self.verdict.judgement.failovers);
             all["is_tested_failover"] = json!(tested.any(|failover| failover.fault == fault.id));
             all
         };
@@ -126,12 +142,17 @@ impl<'r> Report<'r> {
             Outcome::Failed => "failed",
             Outcome::Inconclusive => "void",
         };
-        let Verdict { reason, summary, failovers, writes, .. } = self.verdict;
-        let checked = |count: usize| (writes.is_checked || count > 0).then_some(count);
+        let Verdict { reason, summary, judgement: Judgement { failovers, audit, .. }, .. } =
+            self.verdict;
+        let is_checked = proof::is_checked(self.history, audit);
+        let checked = |count: usize| (is_checked || count > 0).then_some(count);
+        let stale = audit.staleness.longest.as_ref().map(|spell| spell.time.end - spell.time.start);
         let writes = self.history.course.asks_write.then(|| {
             json!({
-                "acknowledged": writes.acknowledged, "lost": checked(writes.lost),
-                "doubled": checked(writes.doubled),
+                "acknowledged": audit.acknowledged, "lost": checked(audit.lost.len()),
+                "doubled": checked(audit.doubled.len()),
+                "stale_reads": checked(audit.staleness.reads),
+                "staleness_ms": stale.or(is_checked.then_some(0)),
             })
         });
         let verdict = json!({
@@ -170,7 +191,7 @@ impl<'r> Report<'r> {
     fn occasion(&self, Charge { finding, count, .. }: &Charge) -> String {
         let fault = fault_at(self.history, finding.at).map_or_else(
             || "before the first fault".to_owned(),
-            |fault| format!("at fault {}, {}", fault.id + 1, fault.title()),
+            |fault| format!("at {}", self.history.mention(fault)),
         );
         if *count > 1 { format!("{fault} ({count} times in all)") } else { fault }
     }
@@ -199,7 +220,7 @@ impl<'r> Report<'r> {
 
     /// The report's "Tested" and "Not tested" lines, and the run's notes.
     fn coverage(&self) -> Vec<String> {
-        let (tally, course) = (&self.verdict.tally, &self.history.course);
+        let (tally, course) = (&self.verdict.judgement.tally, &self.history.course);
         if self.history.blind_spot.is_some() || self.history.faults.is_empty() {
             return course.notes.clone();
         }
@@ -233,15 +254,14 @@ impl<'r> Report<'r> {
         let untested =
             |(why, names): (_, Vec<_>)| format!("Not tested: {}: {why}.", names.join(", "));
         lines.extend(lacks.into_iter().map(untested));
-        lines.extend(self.verdict.notes.iter().cloned());
+        lines.extend(self.verdict.judgement.notes.iter().cloned());
         if let restarts @ 1.. = course.restarts.len() {
             lines.push(format!(
                 "The command was started again. Restarts: {restarts}, after a failure: {}.",
                 course.crashes.len().min(restarts)
             ));
-        }
-        if course.has_containers && !course.crashes.is_empty() {
-            lines.push(format!("Containers that exited by themselves: {}.", course.crashes.len()));
+        } else if course.failure.is_none() && !course.crashes.is_empty() {
+            lines.push(format!("Instances that exited by themselves: {}.", course.crashes.len()));
         }
         let is_unnamed =
             |process: &Process| process.pid.is_none() && process.name.starts_with("127.");
@@ -273,12 +293,13 @@ impl<'r> Report<'r> {
             ),
             format!("{time}{}", call.unwrap_or_default()),
             format!("{}{}", finding.what, doubt.unwrap_or_default()),
-            finding.rule.remedy().to_owned(),
+            finding.advice.unwrap_or(finding.rule.remedy(self.history.stands_alone())).to_owned(),
         ]
     }
 
     fn link(&self, rule: Rule) -> Option<String> {
-        self.manual.map(|manual| format!("{}/{}", manual.trim_end_matches('/'), rule.page()))
+        let page = if self.history.stands_alone() { "lab.md#findings" } else { rule.page() };
+        self.manual.map(|manual| format!("{}/{page}", manual.trim_end_matches('/')))
     }
 
     fn text(&self, index: usize) -> String {
@@ -297,7 +318,7 @@ impl<'r> Report<'r> {
     /// The measurements for `fault`: the slowest client's wait, the application's downtime, and the
     /// change of the application's leader.
     fn figures(&self, fault: &Fault) -> Figures {
-        let Verdict { slowest, downtimes, takeovers, .. } = self.verdict;
+        let Judgement { slowest, downtimes, takeovers, .. } = &self.verdict.judgement;
         let wait = slowest.get(fault.id).cloned().flatten();
         (
             wait,
@@ -306,32 +327,31 @@ impl<'r> Report<'r> {
         )
     }
 
-    fn shows_downtime(&self) -> bool {
-        self.history.course.asks_ready || self.history.course.asks_write
-    }
-
     fn shows_takeovers(&self) -> bool {
-        self.history.course.asks_leads || self.history.needs_failover()
+        self.verdict.judgement.takeovers.iter().any(Option::is_some)
     }
 
-    fn head(&self) -> Vec<&'static str> {
-        let of_probes =
-            [self.shows_downtime().then_some("down"), self.shows_takeovers().then_some("takeover")];
-        let first = ["fault", "began", "lasted", "wait", "client"].into_iter();
-        first.chain(of_probes.into_iter().flatten()).chain(["note"]).collect()
+    /// The head and the rows of the table of faults, without the columns that would be empty.
+    fn table(&self) -> (Vec<&'static str>, Vec<Vec<String>>) {
+        let rows: Vec<_> = self.history.faults.iter().map(|fault| self.row(fault)).collect();
+        let is_filled = |at: &usize| rows.iter().any(|row| !["", "-"].contains(&&*row[*at]));
+        let shown = || (0..COLUMNS.len()).filter(is_filled);
+        let cells = |row: &[String; COLUMNS.len()]| shown().map(|at| row[at].clone()).collect();
+        (shown().map(|at| COLUMNS[at]).collect(), rows.iter().map(cells).collect())
     }
 
-    fn captions(&self) -> Vec<&'static str> {
+    /// What the columns in `head` mean.
+    fn captions(&self, head: &[&str]) -> Vec<&'static str> {
         let down = if self.history.course.asks_write { PAUSE } else { DOWN };
-        let all = [
-            self.shows_downtime().then_some(down),
-            self.shows_takeovers().then_some(TAKEOVER),
-            Some(WAIT),
-        ];
-        all.into_iter().flatten().collect()
+        let brackets = (!self.history.stands_alone()).then_some(("down", BRACKETS));
+        let all = [("down", down)]
+            .into_iter()
+            .chain(brackets)
+            .chain([("takeover", TAKEOVER), ("wait", WAIT)]);
+        all.filter(|(column, _)| head.contains(column)).map(|(_, caption)| caption).collect()
     }
 
-    fn row(&self, fault: &Fault) -> Vec<String> {
+    fn row(&self, fault: &Fault) -> [String; COLUMNS.len()] {
         let (wait, downtime, takeover) = self.figures(fault);
         let (wait, client) = match &wait {
             None => ("-".to_owned(), ""),
@@ -339,7 +359,7 @@ impl<'r> Report<'r> {
             Some((Recovery::Never, client)) => ("never".to_owned(), &**client),
         };
         // Show the instance instead of the client's full name, to keep the table narrow.
-        let instance = self.history.instance_of(client).map(|id| id.to_string());
+        let instance = self.history.instance_of(client).map(|id| self.history.name_of(id));
         let down = match downtime {
             Some(Downtime { own, with_cluster: ..250 }) => seconds(own),
             Some(Downtime { own, with_cluster }) => {
@@ -348,21 +368,28 @@ impl<'r> Report<'r> {
             None => "-".to_owned(),
         };
         let takeover = match takeover {
-            Some(Takeover::By(id, ms)) => format!("{}, by {}", seconds(ms), id.number()),
+            Some(Takeover::By(id, ms)) => {
+                let name = self.history.instances[id.index()].name.clone();
+                format!("{}, by {}", seconds(ms), name.unwrap_or_else(|| id.number()))
+            }
             Some(Takeover::Never) => "none".to_owned(),
             None => "-".to_owned(),
         };
-        let cells = [
-            Some(format!("{:>2} {}", fault.id + 1, fault.title())),
-            Some(self.time_of_day(fault.from)),
-            Some(seconds(fault.to.min(self.history.end).saturating_sub(fault.from))),
-            Some(wait),
-            instance.or_else(|| Some(secrets::redact(client))),
-            self.shows_downtime().then_some(down),
-            self.shows_takeovers().then_some(takeover),
-            Some(fault.note.clone()),
-        ];
-        cells.into_iter().flatten().collect()
+        let note = match fault.cue {
+            Cue::Successor if fault.note.is_empty() => "during its takeover",
+            _ => &fault.note,
+        };
+        [
+            format!("{:>2} {}", fault.id + 1, fault.title()),
+            self.time_of_day(fault.from),
+            seconds(fault.to.min(self.history.end).saturating_sub(fault.from)),
+            secrets::redact(self.history.service_of(fault).unwrap_or_default()),
+            wait,
+            secrets::redact(instance.as_deref().unwrap_or(client)),
+            down,
+            takeover,
+            note.to_owned(),
+        ]
     }
 
     /// The verdict as text.
@@ -370,9 +397,9 @@ impl<'r> Report<'r> {
         let summary = self.verdict.summary.as_ref().map(|summary| format!("{summary}\n"));
         let mut lines = vec![format!("\n{}{}\n", summary.unwrap_or_default(), self.title)];
         if !self.history.faults.is_empty() {
-            let rows: Vec<_> = self.history.faults.iter().map(|fault| self.row(fault)).collect();
-            lines.extend(output::table_lines(&self.head(), &rows));
-            lines.push(format!("\n{}\n", self.captions().join("\n")));
+            let (head, rows) = self.table();
+            lines.extend(output::table_lines(&head, &rows));
+            lines.push(format!("\n{}\n", self.captions(&head).join("\n")));
         }
         lines
             .extend((0..self.verdict.charges.len()).map(|index| format!("{}\n", self.text(index))));
@@ -389,11 +416,11 @@ impl<'r> Report<'r> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::check::standard::Standard;
+    use crate::lab::check::tests::reads::shared;
     use crate::lab::check::tests::{call, history, read};
-    use crate::lab::check::verdict::decide;
-    use crate::lab::faults::table::Kind;
-    use crate::lab::history::traffic::{Call, Ending, Method};
+    use crate::lab::check::{Standard, decide};
+    use crate::lab::faults::Kind;
+    use crate::lab::history::{Call, Ending, Etcd, Method};
 
     #[test]
     fn lab_report_labels_an_inconclusive_run_with_the_word_void() {
@@ -408,6 +435,24 @@ mod tests {
     }
 
     #[test]
+    fn saved_history_of_a_service_without_etcd_is_judged_as_the_run_was() {
+        let mut history = shared(|_, second, list| list.retain(|it| second < 41 || *it != 301));
+        history.etcd = Etcd::default();
+        let (history, verdict) = (&history, &decide(&history, &Standard::default()));
+        let report = |history, verdict| {
+            let repeats = vec![Default::default()];
+            Report { history, verdict, title: String::new(), manual: None, repeats }.files()
+        };
+        let [(_, html), (_, junit), (_, json), (_, saved)] = report(history, verdict);
+        assert!(json.contains("FAILED write-lost: instance 1, at fault 1, isolate"), "{json}");
+        for word in ["lease", "node1", "<th>wait", "<th>takeover", "cluster was"] {
+            assert!(![&html, &junit, &json].iter().any(|text| text.contains(word)), "{word}");
+        }
+        let replayed: History = serde_json::from_str(&saved).unwrap();
+        assert_eq!(report(&replayed, &decide(&replayed, &Standard::default()))[2].1, json);
+    }
+
+    #[test]
     fn html_and_junit_reports_show_the_calls_and_output_around_a_finding() {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
@@ -418,12 +463,12 @@ mod tests {
         let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {
             let (title, repeats) = ("\u{fffe}\u{1b}".into(), vec![("Try:".into(), "a < b".into())]);
-            let [(_, html), (_, junit), (_, json)] =
+            let [(_, html), (_, junit), (_, json), _] =
                 Report { history, verdict, title, manual, repeats }.files();
             assert!(json.contains("| <b> [redacted]"), "{json}");
             for text in [&html, &junit] {
                 assert!(text.contains(":10.250") && text.contains(" Put &quot;&lt;a&gt;&quot;"));
-                assert!(text.contains(Rule::NeverRecovered.remedy()));
+                assert!(text.contains(Rule::NeverRecovered.remedy(false)));
                 assert!(!text.contains(['\u{fffe}', '\u{1b}']) && !text.contains("later"));
                 let parts = [
                     "Range at node1: answered (9 times)",
@@ -438,7 +483,7 @@ mod tests {
             }
             assert!(!html.contains("watch-abandoned"), "the client has no watch");
             assert_eq!(html.contains("href"), manual.is_some());
-            assert!(junit.contains(r#"failures="1" errors="0" skipped="24""#), "{junit}");
+            assert!(junit.contains(r#"failures="1" errors="0" skipped="29""#), "{junit}");
         }
     }
 }

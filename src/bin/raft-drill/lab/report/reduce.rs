@@ -1,16 +1,10 @@
 //! Guesses or searches for the command that reproduces a finding with the fewest faults.
 
 use super::shell;
-use crate::lab::check::charges::Charge;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::verdict::Verdict;
-use crate::lab::etcd::rules::fault_at;
-use crate::lab::faults::schedule::Scenario;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::traffic::Method;
-use crate::shared::cluster::processes::member_name;
+use crate::lab::check::{Charge, Finding, Rule, Verdict};
+use crate::lab::faults::scenario::SUCCESSOR;
+use crate::lab::faults::{Kind, Scenario};
+use crate::lab::history::{Cue, Fault, History, Method, fault_at, member_name};
 use std::collections::BTreeMap;
 
 /// The failures of a run: each violated rule, with the user agent that violated it.
@@ -40,7 +34,9 @@ fn step(fault: &Fault, target: Option<String>) -> String {
 /// Formats `fault` as a `--scenario` step without a target member, so that the schedule picks one.
 /// A fault of an application instance keeps its target, such as `standby`.
 fn unaimed(fault: &Fault) -> String {
-    step(fault, fault.instance.and(fault.aim.clone()).filter(|aim| aim != "leader"))
+    let aim =
+        if fault.cue == Cue::Successor { Some(SUCCESSOR.to_owned()) } else { fault.aim.clone() };
+    step(fault, fault.instance.and(aim).filter(|aim| aim != "leader"))
 }
 
 /// Formats `fault` as a `--scenario` step that affects the client of `finding` again.
@@ -67,7 +63,7 @@ fn candidates(history: &History, finding: &Finding) -> Vec<String> {
     // Also try the previous fault, whose effect may have shown only during this fault.
     all.extend(earlier.last().cloned().map(repeated));
     all.extend(earlier.iter().rev().map(|first| format!("{first},{targeted}")));
-    all.extend((earlier.len() > 1).then(|| format!("{},{}", earlier.join(","), unaimed(fault))));
+    all.extend((earlier.len() > 1).then(|| until(history, fault.id)));
     all
 }
 
@@ -84,17 +80,20 @@ fn command(words: &[String], scenario: &str) -> String {
     all.map(shell::quoted).collect::<Vec<_>>().join(" ")
 }
 
-/// For a finding about the application's failover, returns a scenario with all faults since the
-/// previous failover. Any of those faults may have broken the standby instance, which goes
-/// unnoticed until the standby must take over.
-fn since_takeover(history: &History, finding: &Finding) -> Option<String> {
-    let is_takeover =
-        |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
-    let is_about_leaders = matches!(finding.rule, Rule::TwoLeaders | Rule::NoLeader);
-    let fault =
-        fault_at(history, finding.at).filter(|fault| is_about_leaders && is_takeover(fault))?;
-    let first = history.faults[..fault.id].iter().rposition(is_takeover).map_or(0, |at| at + 1);
-    Some(history.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
+/// A scenario with the faults up to the one with this `id`.
+fn until(history: &History, id: usize) -> String {
+    let faults =
+        history.faults[..=id].iter().filter(|fault| fault.cue != Cue::Opening || fault.id == id);
+    faults.map(unaimed).collect::<Vec<_>>().join(",")
+}
+
+/// For a finding of a probe, the scenario up to its fault. Any earlier fault may have harmed an
+/// instance, which goes unnoticed until that instance must serve.
+fn prelude(history: &History, finding: &Finding) -> Option<String> {
+    let fault = fault_at(history, finding.at).filter(|_| finding.is_from_probe())?;
+    // A run needs a fault of an instance, or it ends without a verdict on its instances.
+    let deposing = history.faults.iter().find(|fault| fault.kind.has_goal());
+    Some(until(history, deposing.map_or(fault.id, |first| first.id.max(fault.id))))
 }
 
 /// For each group of findings: an introductory sentence, and a command that probably reproduces the
@@ -106,7 +105,7 @@ pub fn suggestions(
 ) -> Vec<(String, String)> {
     let suggestion = |charge: &Charge| {
         let likeliest = || candidates(history, &charge.finding).into_iter().next();
-        let Some(guess) = since_takeover(history, &charge.finding).or_else(likeliest) else {
+        let Some(guess) = prelude(history, &charge.finding).or_else(likeliest) else {
             return Default::default();
         };
         let hint = if charge.fails { " (check with --reduce)" } else { "" };
@@ -157,14 +156,12 @@ pub fn search(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::check::standard::Standard;
     use crate::lab::check::tests::{call, history, read};
-    use crate::lab::check::verdict::decide;
-    use crate::lab::history::instance::InstanceId;
-    use crate::lab::history::traffic::Ending;
+    use crate::lab::check::{Standard, decide};
+    use crate::lab::history::{Ending, InstanceId};
 
     #[test]
-    fn suggested_scenario_for_a_no_leader_finding_lists_all_faults_since_the_last_failover() {
+    fn suggested_scenario_for_a_finding_of_a_probe_lists_all_faults_until_then() {
         let faults = [
             (Kind::FreezeInstance, "leader", None),
             (Kind::Reset, "all", None),
@@ -182,13 +179,14 @@ mod tests {
             faults: faults.into_iter().enumerate().map(fault).collect(),
             ..History::default()
         };
-        let guess =
-            |rule| since_takeover(&history, &Finding::without_call(rule, "", 3500, String::new()));
-        assert_eq!(
-            guess(Rule::NoLeader).as_deref(),
-            Some("reset,cut-off:standby:9s,kill-instance")
-        );
-        assert_eq!(guess(Rule::Stalled), None);
+        let guess = |at, method| {
+            let finding = Finding::without_call(Rule::WriteLost, "", at, String::new());
+            prelude(&history, &Finding { method, ..finding })
+        };
+        let all = "freeze-instance,reset,cut-off:standby:9s,kill-instance";
+        assert_eq!(guess(3500, None).as_deref(), Some(all));
+        assert_eq!(guess(1500, None).as_deref(), Some("freeze-instance,reset"));
+        assert_eq!(guess(3500, Some(Method::Put)), None);
     }
 
     #[test]

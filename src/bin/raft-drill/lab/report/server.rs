@@ -1,19 +1,13 @@
 //! The lab's page and its JSON API, and the client of `lab fault`.
 
 use super::{Report, secrets};
-use crate::lab::check::standard::Standard;
-use crate::lab::check::{probes, verdict, warm_up};
+use crate::lab::check::{Audit, Standard, decide, probes, warm_up};
 use crate::lab::etcd::load::Load;
 use crate::lab::etcd::rules::processes;
-use crate::lab::faults::table::{Aim, Kind};
-use crate::lab::faults::testbed::Testbed;
-use crate::lab::faults::{Request, outside};
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
+use crate::lab::faults::{Aim, Kind, Request, Testbed, outside};
+use crate::lab::history::{Fault, History, Ms, member_name};
 use crate::lab::run::waiting;
 use crate::lab::workload::Workload;
-use crate::shared::cluster::processes::member_name;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -71,7 +65,6 @@ pub struct Site {
     pub testbed: Arc<Testbed>,
     pub workload: Option<Arc<Workload>>,
     pub load: Load,
-    pub endpoints: Vec<String>,
     /// The advertised host name.
     pub host: String,
     /// Whether a schedule injects the faults. If so, the API is read-only.
@@ -82,16 +75,6 @@ pub struct Site {
 }
 
 impl Site {
-    /// Audits the writes of a run that has ended. A further signal cuts the audit short.
-    pub async fn conclude_writes(&self) -> Result<(), String> {
-        let Some(workload) = &self.workload else { return Ok(()) };
-        let interrupted = waiting::interruption()?;
-        tokio::select! {
-            () = workload.conclude() => Ok(()),
-            () = interrupted => Err("the last read was interrupted".to_owned()),
-        }
-    }
-
     pub fn router(self) -> axum::Router {
         let mut router = axum::Router::new()
             .route("/api/state", get(state))
@@ -165,8 +148,9 @@ fn latest<T>(all: &[T]) -> &[T] {
     &all[all.len().saturating_sub(SHOWN_MAX)..]
 }
 
-fn lane_json(history: &History, lane: &probes::Lane, now: Ms) -> Value {
-    let marks = probes::marks(history, lane.id, now.saturating_sub(MARKED_FOR)).into_iter();
+fn lane_json(history: &History, audit: &Audit, lane: &probes::Lane) -> Value {
+    let marks =
+        probes::marks(history, audit, lane.id, history.end.saturating_sub(MARKED_FOR)).into_iter();
     let writes = marks.map(
         |(mark, time)| json!({"state": mark.name(), "from_ms": time.start, "to_ms": time.end}),
     );
@@ -181,10 +165,16 @@ fn lane_json(history: &History, lane: &probes::Lane, now: Ms) -> Value {
 }
 
 async fn state(State(site): State<Site>) -> Json<Value> {
-    let stage = &site.testbed.stage;
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| site.testbed.obstacle(*kind).is_none());
-    let (now, history) = (stage.now(), stage.history());
+    let stage = site.testbed.stage.clone();
+    stage.review(move |history| state_json(&site, &kinds, history)).await
+}
+
+fn state_json(site: &Site, kinds: &[Kind], history: &History) -> Json<Value> {
+    let (now, cluster) = (history.end, site.testbed.cluster.as_ref());
+    let endpoints = cluster.filter(|_| !history.ignores_cluster()).map(|it| &it.access.endpoints);
+    let audit = probes::audit(history, site.standard.limit);
     let member = |(at, endpoint): (usize, &String)| {
         let periods: Vec<Value> = history
             .etcd
@@ -195,19 +185,20 @@ async fn state(State(site): State<Site>) -> Json<Value> {
     };
     let kind = |kind: &Kind| {
         json!({
-            "name": kind, "group": kind.row().group, "help": kind.help(), "global": kind.row().aim == Aim::All,
-            "duration_ms": kind.default_duration(),
+            "name": kind, "group": kind.row().group, "help": kind.help(),
+            "global": kind.row().aim == Aim::All, "duration_ms": kind.default_duration(),
         })
     };
-    let lanes = probes::lanes(&history, now);
+    let lanes = probes::lanes(history, now);
+    let lanes: Vec<_> = lanes.iter().map(|lane| lane_json(history, &audit, lane)).collect();
     redacted(json!({
         "now_ms": now,
         "is_scheduled": site.has_schedule,
-        "awaited": warm_up::awaited(&history, now).map(|awaited| awaited.describe(&history)),
-        "instances": lanes.iter().map(|lane| lane_json(&history, lane, now)).collect::<Vec<_>>(),
-        "system": site.testbed.system(),
+        "awaited": warm_up::awaited(history, now).map(|awaited| awaited.describe(history)),
+        "instances": lanes,
+        "system": cluster.map(|cluster| cluster.system()),
         "leader": history.etcd.leader.map(member_name),
-        "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
+        "members": endpoints.into_iter().flatten().enumerate().map(member).collect::<Vec<_>>(),
         "elections": latest(&history.etcd.elections),
         "faults": latest(&history.faults).iter().map(Fault::json).collect::<Vec<_>>(),
         "kinds": kinds.iter().map(kind).collect::<Vec<_>>(),
@@ -234,7 +225,7 @@ async fn application(State(site): State<Site>) -> Response {
 }
 
 fn view(history: &History, standard: &Standard) -> String {
-    let verdict = &verdict::decide(history, standard);
+    let verdict = &decide(history, standard);
     let report =
         Report { history, verdict, title: String::new(), manual: None, repeats: Vec::new() };
     let instances = processes::views(history, standard.limit, &verdict.culprits());
@@ -273,11 +264,8 @@ async fn conclude(site: &Site, format: Format) -> Response {
     if let Err(why) = waiting::for_verdict(stage, standard.limit).await {
         return refusal(StatusCode::SERVICE_UNAVAILABLE, &why);
     }
-    if let Some(workload) = &site.workload {
-        workload.audit().await;
-    }
     let judge = move |history: &History| {
-        let verdict = verdict::decide(history, &standard);
+        let verdict = decide(history, &standard);
         let report = Report::of_open_lab(history, &verdict);
         match format {
             Format::Json => ([(header::CONTENT_TYPE, "application/json")], report.json()),

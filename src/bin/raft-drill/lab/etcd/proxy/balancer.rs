@@ -1,9 +1,9 @@
 //! One endpoint for all members, like a TCP load balancer with health checks.
 
 use super::{BACKOFF, Route, relay};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::etcd::Role;
-use crate::lab::run::stage::Stage;
+use crate::lab::faults::Kind;
+use crate::lab::history::Role;
+use crate::lab::run::Stage;
 use crate::shared::cluster::port::Port;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,9 +6,9 @@ pub mod tls;
 
 use super::passage::Hop;
 use super::wire::Tap;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::fault::Fault;
-use crate::lab::run::stage::Stage;
+use crate::lab::faults::Kind;
+use crate::lab::history::Fault;
+use crate::lab::run::Stage;
 use crate::shared::cluster::port::Port;
 use std::collections::VecDeque;
 use std::io;

@@ -1,11 +1,10 @@
 //! Finds the process and the instance at the other end of a connection. The process can be
 //! identified only on Linux.
 
-use crate::lab::history::etcd::Process;
-use crate::lab::history::instance::{InstanceId, NUMBER_VARIABLE, Roster};
+use crate::lab::history::{InstanceId, NUMBER_VARIABLE, Process, Roster};
 use crate::lab::instances::procfs;
 use crate::lab::instances::procfs::{Launch, Status};
-use crate::lab::run::stage::Stage;
+use crate::lab::run::Stage;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,8 +14,8 @@ use std::net::{IpAddr, SocketAddr};
 /// Variables that mark a process as a likely client of the lab.
 const MARKS: [&str; 3] = ["ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", NUMBER_VARIABLE];
 
-/// A copy of the parts of the history needed to identify a caller. The search is slow, so it runs on
-/// a blocking thread.
+/// A copy of the parts of the history needed to identify a caller. The search is slow, so it runs
+/// on a blocking thread.
 struct Candidates {
     /// The processes that have called before, the youngest first.
     known: Vec<i32>,

@@ -1,12 +1,8 @@
 //! Detects clients whose calls succeed again only long after a fault, or never.
 
 use super::{Case, backoff_end, is_login, key_pattern};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending, Method, directory};
+use crate::lab::check::{Finding, Judgement, Rule, seconds};
+use crate::lab::history::{Call, Ending, Fault, Method, Ms, directory};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -86,7 +82,7 @@ impl<'r> Case<'r> {
     /// Checks unary calls for `stalled` and `never-recovered`. Keep-alives and watches may wait
     /// longer without harm, and have their own rules.
     pub fn judge_calls(&self, judgement: &mut Judgement) {
-        let logins = self.history.etcd.calls.iter().filter(|call| is_login(call));
+        let logins = self.etcd.calls.iter().filter(|call| is_login(call));
         let logins: BTreeMap<_, _> = logins.map(|call| (&call.client, call.ended)).collect();
         for calls in self.calls.values() {
             let attempts = Attempts::new(calls);
@@ -137,11 +133,11 @@ impl<'r> Case<'r> {
 
     /// Whether the client has watched a key in a lock's queue since `call`, as a waiter does.
     fn is_queued_since(&self, call: &Call) -> bool {
-        self.history.etcd.watches.iter().any(|watch| {
+        self.etcd.watches.iter().any(|watch| {
             watch.client == call.client
                 && watch.requested >= call.sent
                 && watch.keys.end.is_empty()
-                && self.history.etcd.queues.contains(directory(&watch.keys.key))
+                && self.etcd.queues.contains(directory(&watch.keys.key))
         })
     }
 

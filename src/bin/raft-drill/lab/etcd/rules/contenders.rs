@@ -4,11 +4,8 @@ use super::Case;
 use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::leases::of_lease;
 use super::locks::{Tenure, locks};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::{quoted, seconds};
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending, Method, directory};
+use crate::lab::check::{Finding, Judgement, Rule, quoted, seconds};
+use crate::lab::history::{Call, Ending, Method, Ms, directory};
 use std::collections::BTreeMap;
 
 /// The time that a client gets to stop renewing a lease after an error. A keep-alive seen within

@@ -2,9 +2,7 @@
 //! indexed, because a run may have many thousands of watches.
 
 use super::Case;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Change, Keys};
+use crate::lab::history::{Change, History, Keys, Ms};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
@@ -103,7 +101,7 @@ impl<'r> Knowledge<'r> {
                 this.anyone.entry(keys).add_read(call.sent, call.revision);
             }
         }
-        for watch in case.history.etcd.watches.iter() {
+        for watch in case.etcd.watches.iter() {
             let observed = this.clients.entry(&watch.client).or_default().entry(&watch.keys);
             for (revision, at) in watch.delivered.iter() {
                 let first = observed.events.entry(*revision).or_insert(*at);

@@ -1,8 +1,7 @@
 //! The leases of a run, and the keys that each has held.
 
 use super::Case;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Change, Method};
+use crate::lab::history::{Call, Change, Method, Ms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -70,7 +69,7 @@ impl<'r> LeasedKeys<'r> {
         let leases = by_lease.into_iter().filter_map(|(id, calls)| Some((id, lease(case, calls)?)));
         let leases: BTreeMap<i64, Lease> = leases.collect();
         let (mut all, mut held) = (Vec::<LeasedKey>::new(), BTreeMap::<&[u8], usize>::new());
-        for change in case.history.etcd.changes.iter() {
+        for change in case.etcd.changes.iter() {
             if let Some(&index) = held.get(&change.key[..]) {
                 let leased_key = &mut all[index];
                 if leased_key.put.lease == change.lease && !change.is_delete {
@@ -119,7 +118,7 @@ fn lease<'r>(case: &Case<'r>, mut calls: Vec<&'r Call>) -> Option<Lease<'r>> {
     let lapse = renewed.sent.saturating_add(lease.ttl()).saturating_sub(NOTICED_WITHIN);
     let is_given_up =
         lease.calls.iter().any(|call| call.method == Method::Revoke && call.sent < lapse);
-    let end = case.history.etcd.lease_ends.get(&renewed.lease).copied();
+    let end = case.etcd.lease_ends.get(&renewed.lease).copied();
     lease.expiry = end.filter(|at| *at < case.history.end && !is_given_up);
     Some(lease)
 }

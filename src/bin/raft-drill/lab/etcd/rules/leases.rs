@@ -1,14 +1,11 @@
 //! Rules for leases that expired while their client still needed them. The client is expected to
 //! get a new lease and to put its keys again.
 
+use super::Case;
 use super::leased_keys::{Lease, LeasedKey, LeasedKeys, NOTICED_WITHIN};
-use super::{Case, fault_at};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending, Method, directory};
+use crate::lab::check::{Finding, Judgement, Rule, seconds};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Ending, Method, Ms, directory, fault_at};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The minimum time that a client is given to abandon a faulty member and renew its lease at
@@ -79,7 +76,7 @@ impl Case<'_> {
             .map(|leased_key| (&leased_key.put.key[..], leased_key))
             .collect();
         let changes =
-            self.history.etcd.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
+            self.etcd.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
         let exists: BTreeMap<_, _> =
             changes.map(|change| (&change.key[..], !change.is_delete)).collect();
         let unleased = |leased_key: &LeasedKey| {
@@ -118,7 +115,7 @@ impl Case<'_> {
     /// fails to.
     fn losses<'h, 'r>(&self, leased_keys: &'h LeasedKeys<'r>) -> Vec<(&'h LeasedKey<'r>, bool)> {
         let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
-        for put in self.history.etcd.changes.iter().filter(|change| !change.is_delete) {
+        for put in self.etcd.changes.iter().filter(|change| !change.is_delete) {
             last_puts.insert(&put.key, put.revision);
         }
         // Index the first put of each key by its directory, and by the client that renews its
@@ -303,5 +300,14 @@ pub fn of_lease(
     doubt: Option<&'static str>,
 ) -> Finding {
     let client = lease.renewed.client.clone();
-    Finding { rule, client, at, method: Some(Method::KeepAlive), key: Vec::new(), what, doubt }
+    Finding {
+        rule,
+        client,
+        at,
+        method: Some(Method::KeepAlive),
+        key: Vec::new(),
+        what,
+        doubt,
+        advice: None,
+    }
 }

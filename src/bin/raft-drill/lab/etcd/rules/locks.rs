@@ -5,14 +5,10 @@
 //! did not.
 
 use super::leased_keys::{Lease, LeasedKey, LeasedKeys};
-use super::{Case, fault_at, key_pattern};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::{quoted, seconds};
-use crate::lab::faults::table::Action;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Change, Ending, directory};
+use super::{Case, key_pattern};
+use crate::lab::check::{Finding, Judgement, Rule, quoted, seconds};
+use crate::lab::faults::Action;
+use crate::lab::history::{Call, Change, Ending, History, Ms, directory, fault_at};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

@@ -1,13 +1,9 @@
-//! Finds the application's mistakes, as a pure function of the history.
-//!
-//! The rules in `probes` rest on the application's own answers, and the others on its traffic. The
-//! comment of each rule's function names the finding, and states the rule.
+//! The rules on the traffic to the cluster.
 //!
 //! A correct client must never be blamed. So time counts only while the cluster served, a change is
 //! not missed if the client received it in any way, and an unproved suspicion is only a warning.
 
 mod calls;
-pub mod clock;
 mod contenders;
 mod knowledge;
 pub mod leased_keys;
@@ -24,14 +20,11 @@ pub mod work;
 mod writes;
 
 use crate::lab::check::probes;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{InstanceId, Ms, Roster};
-use crate::lab::history::times::Times;
-use crate::lab::history::traffic::{Call, Ending, Method, directory};
-use clock::Clock;
+use crate::lab::faults::Kind;
+use crate::lab::history::{
+    Call, Ending, Etcd, Fault, History, InstanceId, Method, Ms, Process, Roster, Times, directory,
+    fault_at,
+};
 use leased_keys::LeasedKeys;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,28 +33,6 @@ pub use calls::Recovery;
 
 /// The maximum delay with which the lab detects that a process has exited.
 const EXIT_NOTICED_WITHIN: Ms = 1000;
-
-/// The instances that hold or wait for a lock, as inferred from their traffic.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct LockQueue {
-    pub holder: Option<InstanceId>,
-    /// The waiting instances, in queue order.
-    pub waiters: Vec<InstanceId>,
-}
-
-pub fn lock_queue(history: &History, limit: Ms) -> LockQueue {
-    let case = Case::new(history, limit);
-    let contenders = case.present_contenders(&LeasedKeys::new(&case));
-    let (holders, waiters): (Vec<_>, Vec<_>) =
-        contenders.iter().partition(|contender| contender.holds);
-    LockQueue {
-        holder: holders.iter().find_map(|contender| history.instance_of(contender.client)),
-        waiters: waiters
-            .iter()
-            .filter_map(|contender| history.instance_of(contender.client))
-            .collect(),
-    }
-}
 
 /// The keys by which `instance` holds or awaits a lock. If no other client is known to contend for
 /// any, these are all leased keys that the instance has created under a comparison.
@@ -86,7 +57,7 @@ pub fn is_starved(history: &History) -> bool {
     let outages = history.faults.iter().filter(|fault| fault.kind.is_outage());
     let planned: Ms = outages.map(|fault| fault.to - fault.from).sum();
     let length = time.end.saturating_sub(time.start).saturating_sub(planned);
-    length > 10_000 && Clock::new(history, []).during(time) < length / 2
+    length > 10_000 && history.available().within(&time).length() < length / 2
 }
 
 /// The latest time at which a correct client may still be in backoff after a fault that made all
@@ -95,26 +66,22 @@ pub fn backoff_end(fault: &Fault) -> Option<Ms> {
     (fault.kind.is_outage() || fault.kind.cuts_off()).then(|| fault.to + (fault.to - fault.from))
 }
 
-/// The latest fault that began at or before `at`.
-pub fn fault_at(history: &History, at: Ms) -> Option<&Fault> {
-    history.faults[..history.faults.partition_point(|fault| fault.from <= at)].last()
-}
-
 /// The input of the lab's rules: the recording of a run, with clocks and indexes derived from it.
 pub struct Case<'r> {
     pub history: &'r History,
+    pub etcd: &'r Etcd,
     /// The recovery timeout: how long a client may take to recover.
     pub limit: Ms,
     /// A clock that runs while the cluster is available for all requests of all application
     /// instances.
-    pub served: Clock,
+    pub served: Times,
     /// A clock that runs only while a client is expected to make calls. It is like the `served`
     /// clock, but also pauses during client backoff and instance startup. It pauses during `silent`
     /// and `freeze` faults too, because the proxy might not see a client's attempts then.
-    pub fair: Clock,
+    pub fair: Times,
     /// A clock that runs between faults while the cluster is available. It pauses during client
     /// backoff and instance startup.
-    pub calm: Clock,
+    pub calm: Times,
     /// Each client's calls, ordered by send time. Successful logins are omitted, because they do
     /// not show that the client works.
     pub calls: BTreeMap<&'r str, Vec<&'r Call>>,
@@ -132,21 +99,17 @@ impl<'r> Case<'r> {
             "changes arrive in order"
         );
         assert!(history.course.restarts.is_sorted(), "restarts are in order");
-        let times = |kinds: [Kind; 2]| {
-            let faults = history.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
-            faults.map(|fault| fault.from..fault.to)
-        };
-        let of_instances = history.faults.iter().filter(|fault| fault.kind.has_goal());
-        let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
-        let withheld = withheld.chain(of_instances.map(|fault| fault.from..fault.to));
-        let backoffs =
-            history.faults.iter().filter_map(|fault| Some(fault.from..backoff_end(fault)?));
-        let starts =
-            history.instances.iter().flat_map(|instance| probes::starts(history, instance));
-        let excused: Vec<_> = backoffs.chain(starts).collect();
-        let faults = history.faults.iter().map(|fault| fault.from..fault.to);
-        let calm = Clock::new(history, faults.chain(excused.clone()));
-        let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(excused);
+        let serving = history.available().within(&(0..history.end));
+        let withholds = |kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact);
+        let served =
+            serving.without(&history.fault_times(|it| withholds(it.kind) || it.kind.has_goal()));
+        let backoffs = history.faults.iter().filter_map(|it| Some(it.from..backoff_end(it)?));
+        let starts = history.instances.iter().flat_map(|it| probes::starts(history, it));
+        let excused: Times = backoffs.chain(starts).collect();
+        let hanging =
+            history.fault_times(|fault| matches!(fault.kind, Kind::Silent | Kind::Freeze));
+        let fair = served.without(&hanging).without(&excused);
+        let calm = serving.without(&history.fault_times(|_| true)).without(&excused);
         let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
         for call in
             history.etcd.calls.iter().filter(|call| call.sent < history.end && !is_login(call))
@@ -156,28 +119,26 @@ impl<'r> Case<'r> {
         for client_calls in calls.values_mut() {
             client_calls.sort_by_key(|call| call.sent);
         }
-        let (served, fair) = (Clock::new(history, withheld), Clock::new(history, unfair));
-        Self { history, limit, served, fair, calm, calls, exits: exits(history) }
+        Self {
+            history,
+            etcd: &history.etcd,
+            limit,
+            served,
+            fair,
+            calm,
+            calls,
+            exits: exits(history),
+        }
     }
 
     pub fn first_fault(&self) -> Ms {
         self.history.faults.first().map_or(self.history.end, |fault| fault.from)
     }
 
-    /// The times in which the leader answered the lab's own reads.
-    pub fn serving(&self) -> Times {
-        self.history.etcd.serving.iter().cloned().collect()
-    }
-
-    pub fn fault_times(&self, is_wanted: impl Fn(Kind) -> bool) -> Times {
-        let faults = self.history.faults.iter().filter(|fault| is_wanted(fault.kind));
-        faults.map(|fault| fault.from..fault.to).collect()
-    }
-
     /// Whether `key` is in a lock's queue: under a known queue prefix, or written conditionally and
     /// named after its lease, as in etcd's lock recipe.
     pub fn is_queued(&self, key: &[u8], lease: i64, is_guarded: bool) -> bool {
-        self.history.etcd.queues.contains(directory(key))
+        self.etcd.queues.contains(directory(key))
             || is_guarded && key.ends_with(format!("/{lease:x}").as_bytes())
     }
 
@@ -219,7 +180,7 @@ impl<'r> Case<'r> {
     pub fn may_be_done(&self, client: &str) -> bool {
         self.history.process_of(client).is_some_and(|process| {
             let mut twins =
-                self.history.etcd.processes.iter().filter(|other| other.program == process.program);
+                self.etcd.processes.iter().filter(|other| other.program == process.program);
             twins.all(|twin| self.has_ended(twin))
         })
     }
@@ -236,7 +197,7 @@ impl<'r> Case<'r> {
         let calls = self.calls_of(client).iter().take_while(|call| call.sent <= time.end);
         let mut calls = calls.filter(|call| call.ended >= time.start);
         calls.any(|call| !call.is_served() && !is_waiting(call, self.history) || is_lapsed(call))
-            || self.history.etcd.watches.iter().any(|watch| {
+            || self.etcd.watches.iter().any(|watch| {
                 *watch.client == *client
                     && watch.ending != Ending::Cancelled
                     && (time.start..=time.end.min(self.history.end - 1)).contains(&watch.ended)

@@ -2,9 +2,9 @@
 
 use super::Case;
 use super::watches::{finding, has_run};
-use crate::lab::check::finding::{Finding, RISES_PROVED, Rule};
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::Watch;
+use crate::lab::check::finding::RISES_PROVED;
+use crate::lab::check::{Finding, Rule};
+use crate::lab::history::{Ms, Watch};
 
 /// A client gets a warning once its watch count has risen this many times. One rise is not enough:
 /// the extra watch may belong to a component that started late.

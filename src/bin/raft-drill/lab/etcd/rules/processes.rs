@@ -2,12 +2,9 @@
 
 use super::leased_keys::LeasedKeys;
 use super::{Case, Recovery};
+use crate::lab::check::quoted;
 use crate::lab::check::recovery::{absences, is_fresh};
-use crate::lab::check::wording::quoted;
-use crate::lab::history::History;
-use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::traffic::directory;
-use crate::shared::cluster::processes::member_name;
+use crate::lab::history::{History, InstanceId, Ms, directory, member_name};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,8 +43,8 @@ pub struct Contender<'r> {
 }
 
 impl<'r> Case<'r> {
-    /// The holders and waiters of locks at the end of the history. A key outside a queue counts as a
-    /// lock only if several clients have asked for it.
+    /// The holders and waiters of locks at the end of the history. A key outside a queue counts as
+    /// a lock only if several clients have asked for it.
     pub fn present_contenders(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Contender<'r>> {
         let (mut taken, mut contenders) = (BTreeSet::new(), Vec::new());
         let mut users: BTreeMap<&[u8], BTreeSet<&str>> = BTreeMap::new();
@@ -83,7 +80,9 @@ pub fn views(history: &History, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<Vie
             let (name, is_running) = (process.name.clone(), process.ended.is_none());
             let instance = process.instance;
             let is_named = |id: InstanceId| {
-                culprits.iter().any(|names| names.split(" and ").any(|name| name == id.to_string()))
+                culprits.iter().any(|names| {
+                    names.replace(" and ", ", ").split(", ").any(|name| name == history.name_of(id))
+                })
             };
             let has_failed = culprits.contains("the application") || instance.is_some_and(is_named);
             views.insert(

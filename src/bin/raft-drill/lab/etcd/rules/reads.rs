@@ -2,11 +2,8 @@
 
 use super::Case;
 use super::knowledge::changes_by_keys;
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Change, Keys};
-use crate::shared::cluster::processes::member_name;
+use crate::lab::check::{Finding, Judgement, Rule};
+use crate::lab::history::{Call, Change, Keys, Ms, member_name};
 use std::collections::BTreeMap;
 
 /// A client is assumed to have rejected a response if it quickly repeats the read at another

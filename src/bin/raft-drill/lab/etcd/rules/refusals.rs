@@ -5,13 +5,8 @@
 //! clients handle a reset differently from a refusal.
 
 use super::{Case, Recovery, backoff_end};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Method};
-use crate::shared::cluster::processes::member_name;
+use crate::lab::check::{Finding, Judgement, Rule, seconds};
+use crate::lab::history::{Call, Fault, Method, Ms, member_name};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -104,7 +99,7 @@ impl<'r> Case<'r> {
         let length = self.served.during(time.start..time.end.min(fault.to));
         // A delayed unary call always counts as harm. A delayed keep-alive counts only if its lease
         // expired meanwhile.
-        let lease_end = self.history.etcd.lease_ends.get(&last.lease);
+        let lease_end = self.etcd.lease_ends.get(&last.lease);
         let is_harmed = last.is_unary()
             || next.is_some_and(Call::is_unary)
             || last.method == Method::KeepAlive && lease_end.is_some_and(|at| time.contains(at));

@@ -2,10 +2,8 @@
 
 use super::watches::has_run;
 use super::{Case, key_pattern};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Ending, Method};
+use crate::lab::check::{Finding, Judgement, Rule};
+use crate::lab::history::{Ending, Method, Ms};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -48,7 +46,7 @@ impl Case<'_> {
             call.method != Method::Watch && (call.ending != Ending::Answered || is_lapsed)
         });
         let calls = calls.map(|call| (&call.client, call.method, &call.key, call.sent..call.ended));
-        let watches = self.history.etcd.watches.iter().filter(|watch| !has_run(watch));
+        let watches = self.etcd.watches.iter().filter(|watch| !has_run(watch));
         let watches = watches.map(|watch| {
             (&watch.client, Method::Watch, &watch.keys.key, watch.requested..watch.ended)
         });
@@ -68,7 +66,7 @@ impl Case<'_> {
                     format!("The call failed {count} times in a second, and was repeated at once.")
                 };
                 let (rule, key, doubt) = (Rule::RetryStorm, key.to_vec(), Some(DOUBT));
-                findings.push(Finding { rule, client, at, method, key, what, doubt });
+                findings.push(Finding { rule, client, at, method, key, what, doubt, advice: None });
             };
         for ((client, method, _), (key, attempts)) in series {
             if let Some(storm) = storm(attempts, PER_SECOND_MIN) {
@@ -76,14 +74,14 @@ impl Case<'_> {
             }
         }
         let mut connections = BTreeMap::<usize, Vec<Range<Ms>>>::new();
-        for (process, time) in self.history.etcd.turned_away.iter() {
+        for (process, time) in self.etcd.turned_away.iter() {
             connections.entry(*process).or_default().push(time.clone());
         }
         for (index, attempts) in connections {
-            let process = &self.history.etcd.processes[index];
+            let process = &self.etcd.processes[index];
             let usual = PER_SECOND_AND_CONNECTION * process.connections_peak as usize;
             if let Some(storm) = storm(attempts, usual.max(PER_SECOND_MIN)) {
-                let mut clients = self.history.etcd.clients.iter().filter(|(_, at)| **at == index);
+                let mut clients = self.etcd.clients.iter().filter(|(_, at)| **at == index);
                 let only = clients.next().filter(|_| clients.next().is_none());
                 find(
                     only.map_or(process.name[..].into(), |entry| entry.0.clone()),

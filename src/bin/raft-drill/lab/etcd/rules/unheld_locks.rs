@@ -4,18 +4,12 @@
 use super::Case;
 use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::locks::{Tenure, locks};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::{quoted, seconds};
-use crate::lab::history::times::Times;
-use crate::lab::history::traffic::{Call, Ending, Method, directory};
+use crate::lab::check::{Finding, Judgement, Rule, quoted, seconds};
+use crate::lab::history::{Call, Ending, Method, Times, directory};
 use std::collections::BTreeMap;
 
 impl Case<'_> {
     pub fn judge_unheld_locks(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
-        if self.history.course.asks_leads {
-            return;
-        }
         let mut refused: BTreeMap<&[u8], Vec<&Call>> = BTreeMap::new();
         for call in self.calls.values().flatten().filter(|call| call.ending == Ending::Refused) {
             if call.lease != 0 && call.write.is_some_and(|write| write.is_guarded) {

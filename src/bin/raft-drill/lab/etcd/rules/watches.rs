@@ -1,17 +1,14 @@
 //! Watches that were not resumed, resumed at a wrong revision, or left on a member that delivers no
 //! events.
 
+use super::Case;
 use super::knowledge::{Knowledge, changes_by_keys};
 use super::refusals::EDGE;
-use super::{Case, fault_at};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::{quoted, seconds};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Change, Ending, Keys, Method, Watch, directory};
-use crate::shared::cluster::processes::member_name;
+use crate::lab::check::{Finding, Judgement, Rule, quoted, seconds};
+use crate::lab::faults::Kind;
+use crate::lab::history::{
+    Change, Ending, Fault, Keys, Method, Ms, Watch, directory, fault_at, member_name,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time that a client gets to read a watch's creation response. If the watch breaks sooner, the
@@ -48,9 +45,7 @@ struct Series<'c, 'r> {
 impl Case<'_> {
     pub fn judge_watches(&self, judgement: &mut Judgement) {
         let mut all: BTreeMap<(&str, &Keys, Ms), Vec<&Watch>> = BTreeMap::new();
-        for watch in
-            self.history.etcd.watches.iter().filter(|watch| watch.requested < self.history.end)
-        {
+        for watch in self.etcd.watches.iter().filter(|watch| watch.requested < self.history.end) {
             let exit = self.exit_after(&watch.client, watch.requested);
             all.entry((&watch.client, &watch.keys, exit)).or_default().push(watch);
         }
@@ -59,7 +54,7 @@ impl Case<'_> {
         }
         let knowledge = &Knowledge::new(self);
         let changes = changes_by_keys(self.history, all.keys().map(|(_, keys, _)| *keys));
-        let writes = self.history.etcd.calls.iter().filter(|call| call.write.is_some());
+        let writes = self.etcd.calls.iter().filter(|call| call.write.is_some());
         let own_writes = &writes.map(|call| (&*call.client, call.revision)).collect();
         for ((_, keys, exit), mut watches) in all {
             watches.sort_by_key(|watch| watch.requested);
@@ -190,8 +185,7 @@ impl<'r> Series<'_, 'r> {
         let watch = last.filter(|last| self.is_broken(last)).or(refused).or(last)?;
         let (key, time) = (&watch.keys.key, case.fair.during(watch.ended..self.exit));
         // Exempt a watch of a key in a lock's queue, because a contender may stop waiting.
-        let is_queued =
-            watch.keys.end.is_empty() && case.history.etcd.queues.contains(directory(key));
+        let is_queued = watch.keys.end.is_empty() && case.etcd.queues.contains(directory(key));
         let has_timed_out = self.has_timed_out(watch);
         if !(self.is_broken(watch) || has_timed_out) || time <= case.limit || is_queued {
             return None;
@@ -378,7 +372,7 @@ impl<'r> Series<'_, 'r> {
         let is_waiting = fault.kind == Kind::Silent && here.len() == 1;
         // Ignore pings in the first second: gRPC sends them after data to measure bandwidth, not to
         // check liveness.
-        let pings = |id| case.history.etcd.pings.range((id, from + 1000)..=(id, fault.to + 1000));
+        let pings = |id| case.etcd.pings.range((id, from + 1000)..=(id, fault.to + 1000));
         let has_pinged = watch.connection.is_some_and(|id| pings(id).next().is_some());
         if time <= case.limit || fault.kind == Kind::Silent && has_pinged {
             return None;
@@ -424,5 +418,5 @@ pub fn finding(
     doubt: Option<&'static str>,
 ) -> Finding {
     let (client, key) = (watch.client.clone(), watch.keys.key.clone());
-    Finding { rule, client, at, method: Some(Method::Watch), key, what, doubt }
+    Finding { rule, client, at, method: Some(Method::Watch), key, what, doubt, advice: None }
 }

@@ -6,13 +6,9 @@
 
 use super::leased_keys::{Lease, LeasedKey, LeasedKeys, NOTICED_WITHIN};
 use super::locks::locks;
-use super::{Case, fault_at, key_pattern};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::check::wording::seconds;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending, Method, directory};
+use super::{Case, key_pattern};
+use crate::lab::check::{Finding, Judgement, Rule, quoted, seconds};
+use crate::lab::history::{Call, Ending, Fault, Method, Ms, directory, fault_at};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -110,11 +106,28 @@ impl<'r> Case<'r> {
                         && (gap.time.start.saturating_sub(self.limit)..gap.time.end)
                             .contains(&finding.at)
                 });
-                if !is_known {
+                if !is_known && !self.is_workload(work, &gap.time) {
                     judgement.findings.extend(self.stoppage(&all, work, &gap, leased_keys));
                 }
             }
         }
+    }
+
+    /// Whether `work` is the lab's own `--write`, whose pauses the allowance judges: its latest
+    /// beats before the `gap` all fell within writes, or the writes paused for the whole gap.
+    fn is_workload(&self, work: &Work, gap: &Range<Ms>) -> bool {
+        let ledger = &self.history.ledger;
+        let is_in_write = |beat: &Beat| {
+            let mut soon =
+                ledger.acknowledged(beat.at).take_while(|it| it.ended < beat.at + NOTICED_WITHIN);
+            soon.any(|entry| entry.sent <= beat.call.sent)
+        };
+        let mut latest =
+            work.beats.iter().rev().skip_while(|it| it.at > gap.start).take(BUSY_TIMES);
+        let next = ledger.acknowledged(gap.start + BURST + NOTICED_WITHIN).next();
+        self.history.course.asks_write
+            && (latest.all(is_in_write)
+                || next.is_none_or(|it| it.ended + NOTICED_WITHIN > gap.end))
     }
 
     /// Whether some regular write or lock acquisition is overdue, but still has time to resume.
@@ -134,7 +147,7 @@ impl<'r> Case<'r> {
         let mut all = BTreeMap::<(Kind, Vec<u8>, &str), Vec<Beat>>::new();
         let mut writers = BTreeMap::<Vec<u8>, BTreeSet<&str>>::new();
         for (client, calls) in &self.calls {
-            let queues = |call: &Call| self.history.etcd.queues.contains(directory(&call.key));
+            let queues = |call: &Call| self.etcd.queues.contains(directory(&call.key));
             // Do not expect regular writes from an individual lock contender, which rightly stops
             // writing when another contender wins.
             let contends = calls
@@ -280,9 +293,9 @@ impl<'r> Case<'r> {
             Some(self.idle_time(&gap.time, leased_keys)).filter(|time| *time > self.allowance(gap));
         let length = seconds(idle.or(stuck)?);
         let what = match work.kind {
-            Kind::Puts | Kind::Share => "Keys of this pattern were written",
-            Kind::Deletions => "Keys of this pattern were deleted",
-            Kind::Lock => "The lock changed hands",
+            Kind::Puts | Kind::Share => format!("Keys like {} were written", quoted(last.key)),
+            Kind::Deletions => format!("Keys like {} were deleted", quoted(last.key)),
+            Kind::Lock => "The lock changed hands".to_owned(),
         };
         let what = format!(
             "{what} every {} until the fault. This activity then stopped for {length} while \

@@ -1,10 +1,8 @@
 //! Writes that were applied twice.
 
 use super::{Case, key_pattern};
-use crate::lab::check::Judgement;
-use crate::lab::check::finding::{Finding, Rule};
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending};
+use crate::lab::check::{Finding, Judgement, Rule};
+use crate::lab::history::{Call, Ending, Ms};
 use std::collections::BTreeMap;
 
 /// Groups of identical puts, keyed by their digest and by the exit time of the process that sent

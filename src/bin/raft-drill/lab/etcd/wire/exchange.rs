@@ -4,12 +4,10 @@ use super::messages::{Messages, Payload};
 use super::piece::{Headers, Part, header};
 use super::requests::{conclude, describe, hash};
 use crate::lab::etcd::login::{AUTH_ENABLE, AUTHENTICATE};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Connection, Ending, Keys, Method, Watch, Write};
-use crate::lab::history::{History, LAB};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Connection, Ending, History, Keys, LAB, Method, Ms, Watch, Write};
 use crate::lab::report::secrets;
-use crate::lab::run::stage::Stage;
+use crate::lab::run::Stage;
 use crate::shared::grpc;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::request_op::Request;
@@ -438,7 +436,7 @@ fn client(history: &mut History, agent: &str, process: usize, now: Ms) -> Arc<st
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
     history.enrol(process, now);
     let caller = &history.etcd.processes[process];
-    let instance = caller.instance.map_or_default(|id| format!("{id}, "));
+    let instance = caller.instance.map_or_default(|id| format!("{}, ", history.name_of(id)));
     let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), caller.name);
     if let Some((known, _)) = history.etcd.clients.get_key_value(&*name) {
         return known.clone();

@@ -13,9 +13,9 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use crate::lab::faults::table::Kind;
-use crate::lab::history::traffic::Connection;
-use crate::lab::run::stage::Stage;
+use crate::lab::faults::Kind;
+use crate::lab::history::Connection;
+use crate::lab::run::Stage;
 use bytes::BytesMut;
 pub use exchange::LOGIN;
 use exchange::{Exchange, Progress};

@@ -1,6 +1,6 @@
 //! Extracts the reads and writes of a KV request into a recorded `Call`.
 
-use crate::lab::history::traffic::{Call, Keys, Write};
+use crate::lab::history::{Call, Keys, Write};
 use prost::Message;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::range_request::{SortOrder, SortTarget};

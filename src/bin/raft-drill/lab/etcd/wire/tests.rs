@@ -1,12 +1,9 @@
 //! Tests that `Tap` parses a connection however its bytes are split, and forwards them unchanged.
 
 use super::Tap;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::{Instance, InstanceId};
-use crate::lab::history::traffic::{Call, Ending, Method};
-use crate::lab::run::stage::Stage;
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Ending, Fault, Instance, InstanceId, Method, Process};
+use crate::lab::run::Stage;
 use crate::shared::grpc::{self, encode_frame};
 use raft_node::proto::etcdserverpb::{
     LeaseKeepAliveRequest, PutRequest, PutResponse, RangeRequest,
@@ -193,7 +190,7 @@ fn read_is_recorded_with_the_range_and_revision_that_it_returned() {
     let mut read = |path: &str, request: &str, response: &str| {
         tap.request(&post(path, request));
         tap.response(&ok(&format!(r#"{{"header":{{"revision":"9"}}{response}}}"#)));
-        let call = stage.history().etcd.calls.edit().pop().unwrap();
+        let call = stage.history().calls().pop().unwrap();
         (call.reads.iter().map(|keys| keys.end.clone()).collect::<Vec<_>>(), call.revision)
     };
     let range = |more: &str| format!(r#"{{"key":"YQ==","range_end":"Yg=="{more}}}"#);

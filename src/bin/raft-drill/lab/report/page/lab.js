@@ -55,7 +55,8 @@ const command = (...request) => act(async () => {
 function aim(kind) {
   if (kind.global || target === "default") return undefined;
   if (kind.group !== "instances") return target;
-  return target === "follower" ? "standby" : target.replace("instance ", "");
+  const instance = state?.instances.find(({ name }) => name === target);
+  return target === "follower" ? "standby" : instance?.number ?? target;
 }
 
 /**
@@ -100,9 +101,9 @@ function controls({ members, instances, kinds, faults }) {
 }
 
 /** @param {State} state */
-const loadControls = ({ load, is_scheduled: isScheduled }) => [
+const loadControls = ({ load, members, is_scheduled: isScheduled }) => [
   load.running && h("span.faint.small", { id: "load" }, counted(load.writes, "write")),
-  !isScheduled && h("button", {
+  !isScheduled && members.length > 0 && h("button", {
     class: !load.running && "primary",
     onclick: command("POST", "load", { running: !load.running }),
   }, load.running ? "Stop the load" : "Start a load"),
@@ -111,12 +112,13 @@ const loadControls = ({ load, is_scheduled: isScheduled }) => [
 /** The state in the page's header. Two leaders of the application outrank the cluster's state. */
 function headline() {
   if (outage || !state) return { text: "no leader" };
-  const { now_ms: now, instances, leader, elections } = state;
+  const { now_ms: now, instances, members, leader, elections } = state;
   const rivals = instances.filter(({ periods }) => periods.some((period) =>
     period.state === "two-leaders" && period.to_ms + PROBE_LAG_MS > now));
   if (rivals.length > 1) {
     return { text: `${rivals.map(({ name }) => name).join(" and ")} lead`, isSplit: true };
   }
+  if (members.length === 0) return { text: "running", isGood: true };
   if (!leader) return { text: "no leader" };
   return { text: `${leader} leads in term ${elections.at(-1)?.term}`, isGood: true };
 }

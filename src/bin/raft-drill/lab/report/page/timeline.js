@@ -14,6 +14,7 @@ import { clock, millis } from "../../../../../api/admin/console/lib/format.js";
  */
 /**
  * @typedef {object} InstanceLane
+ * @property {number} number
  * @property {string} name
  * @property {(Time & {state: keyof STATES})[]} periods
  * @property {(Time & {state: keyof WRITES})[]} writes
@@ -22,7 +23,7 @@ import { clock, millis } from "../../../../../api/admin/console/lib/format.js";
  * @typedef {object} State
  * @property {number} now_ms
  * @property {boolean} is_scheduled whether a schedule, rather than the user, injects the faults
- * @property {string} system the program that the members run
+ * @property {string | null} system the program that the members run
  * @property {string | null} leader
  * @property {{name: string, endpoint: string, periods: (Time & {role: Role})[]}[]} members
  * @property {InstanceLane[]} instances
@@ -120,6 +121,6 @@ export function timeline(state, figures, origin, controls) {
     lanes([...ofInstances, ...ofMembers], marks, span, width),
     instances.length > 0 && legend("Instances", STATES),
     instances.some(({ writes }) => writes.length > 0) && legend("Writes", WRITES),
-    legend("Members", ROLES),
+    members.length > 0 && legend("Members", ROLES),
     events(state, figures, origin));
 }
