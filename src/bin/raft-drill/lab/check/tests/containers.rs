@@ -2,13 +2,11 @@
 //! for good.
 
 use super::probes::{failover, hit, leads};
-use crate::lab::check::standard::Standard;
 use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
-use crate::lab::check::verdict::{Outcome, decide};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Answer::{No, Yes};
+use crate::lab::check::{Outcome, Standard, decide};
+use crate::lab::faults::Kind;
+use crate::lab::history::Answer::{No, Yes};
+use crate::lab::history::{Fault, History};
 
 /// A label, an edit, the expected outcome, and a part of the expected reason.
 type Row = (&'static str, fn(&mut History), Outcome, &'static str);

@@ -1,21 +1,16 @@
 //! Tests when a failover counts as tested, the user's limits, and the warnings about handovers.
 
 use super::Level::{Clean, Warns};
-use super::durability::{acknowledge, audit, orders};
 use super::probes::{END, LIMIT, failover, hit, leads, life, ready};
+use super::reads::{read_all, shared};
+use super::writes::{acknowledge, orders};
 use super::{call, change, check, process};
-use crate::lab::check::finding::Rule;
-use crate::lab::check::judge;
-use crate::lab::check::probes::{Lack, Takeover};
-use crate::lab::check::standard::Standard;
+use crate::lab::check::probes::{Lack, Roles, Takeover};
 use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
-use crate::lab::check::verdict::decide;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Answer::{No, Silence, Yes};
-use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::traffic::{Call, Ending, Method};
+use crate::lab::check::{Rule, Standard, decide, judge};
+use crate::lab::faults::Kind;
+use crate::lab::history::Answer::{No, Silence, Yes};
+use crate::lab::history::{Answer, Call, Cue, Ending, Fault, History, InstanceId, Method, Ms};
 
 fn second() -> InstanceId {
     InstanceId::from_index(1)
@@ -32,7 +27,7 @@ fn check_lacks(base: impl Fn() -> History, rows: &[Row]) {
     for (name, edit, expected) in rows {
         let mut history = base();
         edit(&mut history);
-        let failovers = judge(&history, LIMIT).failovers;
+        let failovers = judge(&history, &Standard::default()).failovers;
         let lacks: Vec<_> = failovers.iter().map(|failover| failover.lack).collect();
         assert_eq!(lacks, *expected, "{name}");
         let outcome = decide(&history, &Standard::default()).outcome;
@@ -85,11 +80,11 @@ fn failover_is_tested_only_if_the_old_leader_is_known_to_have_stopped() {
             UNKNOWN,
         ),
         (
-            "an audit has checked its work",
+            "--read has checked its work",
             |r| {
                 silence(r);
                 acknowledge(r, [0..10, 16..120]);
-                audit(r, END, |_| {});
+                read_all(r, |_, _, _| {});
             },
             TESTED,
         ),
@@ -106,7 +101,7 @@ fn failover_is_tested_only_with_a_fault_of_the_leader_a_ready_standby_and_a_succ
                 leads(r, 0, &[(0, Yes)]);
                 leads(r, 1, &[(0, No)]);
             },
-            &[Some(Lack::Successor)],
+            &[Some(Lack::Deposition)],
         ),
         (
             "the standby is rejoining",
@@ -135,7 +130,7 @@ fn probe_in_flight_at_a_fault_can_show_the_successor() {
         let mut history = failover(Kind::StopInstance);
         leads(&mut history, 1, &[(0, No), (10, Yes)]);
         history.instances[1].leads.periods[1].first = first_yes;
-        let judgement = judge(&history, LIMIT);
+        let judgement = judge(&history, &Standard::default());
         (judgement.failovers[0].lack, judgement.takeovers[0])
     };
     assert_eq!(judged(9900..10_100), (None, Some(Takeover::By(second(), 0))));
@@ -158,19 +153,19 @@ fn acknowledgements_alone_can_prove_a_failover() {
             "it is cut off and audited",
             |r| {
                 cut_off(r);
-                audit(r, END, |_| {});
+                read_all(r, |_, _, _| {});
             },
             &[None],
         ),
         ("nobody takes over", |r| acknowledge(r, [0..10, 0..0]), &[Some(Lack::Successor)]),
-        ("both take writes", share, &[None]),
+        ("both take writes", share, &[]),
         (
             "both take writes, and one is cut off",
             |r| {
                 share(r);
                 cut_off(r);
             },
-            &[Some(Lack::Leader)],
+            &[],
         ),
         (
             "both take writes, and the other holds the lock",
@@ -195,19 +190,19 @@ fn acknowledgements_alone_can_prove_a_failover() {
                 cut_off(r);
                 lock(r, 0);
                 inherit(r, "lock/6");
-                audit(r, END, |_| {});
+                read_all(r, |_, _, _| {});
             },
             TESTED,
         ),
     ];
     check_lacks(|| orders(Kind::KillInstance), rows);
-    let takeovers = judge(&orders(Kind::KillInstance), LIMIT).takeovers;
+    let takeovers = judge(&orders(Kind::KillInstance), &Standard::default()).takeovers;
     assert_eq!(takeovers, [Some(Takeover::By(second(), 6000))]);
 }
 
 /// Makes the lease of `failover` that of a lock, which the instance with this `index` holds.
 fn lock(history: &mut History, index: usize) {
-    *history.etcd.changes.edit() = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+    *history.changes() = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
     history.etcd.queues.insert(b"lock/".to_vec());
     history.etcd.lease_ends.insert(5, 15_100);
     process(history, "", "app", 0..END);
@@ -224,24 +219,86 @@ fn inherit(history: &mut History, key: &str) {
 }
 
 #[test]
-fn one_tested_failover_earns_a_pass_but_a_strict_run_needs_each() {
-    let verdicts = |is_silent| {
+fn good_failover_hides_no_leader_that_may_have_worked_on_and_no_unseen_successor() {
+    let verdicts = |first: &[(Ms, Answer)], second: &[(Ms, Answer)]| {
         let mut history = failover(Kind::CutOff);
         let later = Fault::sample(Kind::CutOff, None, 50_000, 63_000);
-        history.faults.push(Fault { id: 1, instance: Some(second()), ..later });
-        leads(&mut history, 0, &[(0, Yes), (15, No), (58, Yes)]);
-        let answer = if is_silent { Silence } else { No };
-        leads(&mut history, 1, &[(0, No), (16, Yes), (55, answer), (63, No)]);
-        acknowledge(&mut history, [0..10, 16..120]);
+        history.faults.push(Fault { id: 1, instance: Some(InstanceId::from_index(1)), ..later });
+        leads(&mut history, 0, &[&[(0, Yes), (15, No)], first].concat());
+        leads(&mut history, 1, &[&[(0, No), (16, Yes)], second].concat());
         [false, true].map(|is_strict| {
-            let verdict = decide(&history, &Standard { is_strict, ..Standard::default() });
-            (verdict.outcome, verdict.summary.unwrap())
+            decide(&history, &Standard { is_strict, ..Standard::default() }).outcome
         })
     };
-    let both = "2 failovers, the longest 8.0 s; 1,140 acknowledged writes, not checked";
-    assert_eq!(verdicts(false), [(Passed, both.to_owned()), (Passed, both.to_owned())]);
-    let one = "1 failover, in 6.0 s; 1,140 acknowledged writes, not checked";
-    assert_eq!(verdicts(true), [(Passed, one.to_owned()), (Inconclusive, one.to_owned())]);
+    assert_eq!(verdicts(&[(58, Yes)], &[(55, No)]), [Passed; 2]);
+    assert_eq!(verdicts(&[(58, Yes)], &[(55, Silence), (63, No)]), [Inconclusive; 2]);
+    assert_eq!(verdicts(&[(52, Silence), (64, No)], &[(55, No), (64, Yes)]), [Inconclusive; 2]);
+    assert_eq!(verdicts(&[], &[]), [Passed, Failed], "a leader that stays is a warning");
+}
+
+#[test]
+fn instances_that_share_the_writes_count_no_failover_and_the_verdict_says_what_was_covered() {
+    let mut history = shared(|_, _, _| {});
+    let verdict = |history: &History| decide(history, &Standard::default());
+    let writes = "longest pause 0.1 s; 2,400 acknowledged writes, none lost";
+    let one = verdict(&history);
+    assert_eq!(
+        (one.outcome, one.summary),
+        (Passed, Some(format!("instance 1 isolated for 30 s; {writes}")))
+    );
+    assert!(one.judgement.notes.concat().contains("Not tested: the loss of instance 2"));
+    assert_eq!(one.judgement.takeovers, [None]);
+
+    for (kind, index, from) in [
+        (Kind::Isolate, 1, 45_000),
+        (Kind::FreezeInstance, 0, 80_000),
+        (Kind::FreezeInstance, 1, 90_000),
+    ] {
+        let (id, instance) = (history.faults.len(), Some(InstanceId::from_index(index)));
+        let to = from + if kind == Kind::Isolate { 31_000 } else { 5000 };
+        history.faults.push(Fault {
+            id,
+            instance,
+            cue: Cue::Turn(30_000),
+            ..Fault::sample(kind, None, from, to)
+        });
+    }
+    let covered = "each of 2 instances isolated for 30 s, and each of 2 instances frozen for 5 s";
+    assert_eq!(verdict(&history).summary, Some(format!("{covered}; {writes}")));
+
+    history.ledger.entries.edit().retain(|entry| !(90_000..96_000).contains(&entry.ended));
+    assert!(verdict(&history).reason.unwrap().contains("until the end of fault 4"));
+    let limited = Standard { takeover_max: Some(6000), ..Standard::default() };
+    assert_eq!(decide(&history, &limited).charges[0].finding.rule, Rule::SlowTakeover);
+}
+
+#[test]
+fn faults_around_a_successor_are_no_failovers_and_exceed_no_limit() {
+    let mut history = orders(Kind::KillInstance);
+    history.faults[0].cue = Cue::Opening;
+    let judgement = judge(&history, &Standard { downtime_max: Some(1000), ..Standard::default() });
+    assert!(judgement.failovers.is_empty() && judgement.findings.is_empty());
+}
+
+#[test]
+fn leader_is_known_from_leads_from_a_lock_or_because_it_alone_acknowledges() {
+    let leader = |edit: fn(&mut History)| {
+        let mut history = orders(Kind::Reset);
+        edit(&mut history);
+        history.faults.clear();
+        history.end = 9500;
+        let roles = Roles::of(&history, LIMIT);
+        (roles.leader.map(InstanceId::index), roles.is_leaderless())
+    };
+    assert_eq!(leader(|_| {}), (Some(0), false));
+    assert_eq!(leader(|r| acknowledge(r, [0..5, 5..120])), (Some(1), false), "a handover");
+    assert_eq!(leader(|r| acknowledge(r, [0..5, 0..0])), (None, false), "a vacancy");
+    assert_eq!(leader(|r| acknowledge(r, [0..120, 0..120])), (None, true));
+    let locked = |r: &mut History| {
+        acknowledge(r, [0..120, 0..120]);
+        lock(r, 1);
+    };
+    assert_eq!(leader(locked), (Some(1), false));
 }
 
 #[test]
@@ -286,7 +343,7 @@ fn leader_that_leaves_its_lock_to_expire_after_sigterm_gets_a_warning() {
         &[
             (Clean, "it was killed", |r| hit(r, Kind::KillInstance)),
             (Clean, "it deleted its key, and the standby polls", |r| {
-                r.etcd.changes.edit()[1] = change("lock/5", 0, 10_100);
+                r.changes()[1] = change("lock/5", 0, 10_100);
             }),
             (Warns, "its standby forwards writes, and there is no --leads", |r| {
                 r.course.asks_leads = false;
@@ -319,7 +376,7 @@ fn leader_that_gives_up_a_valid_lease_at_a_fault_of_one_member_gets_a_warning() 
             (Clean, "it says no for a moment, and keeps its key", |r| {
                 leads(r, 0, &[(0, Yes), (11, No), (12, Yes)]);
                 leads(r, 1, &[(0, No)]);
-                r.etcd.changes.edit().pop();
+                r.changes().pop();
             }),
             (Warns, "it abandons its key, and wins again", |r| {
                 leads(r, 0, &[(0, Yes), (11, No), (16, Yes)]);
@@ -334,7 +391,7 @@ fn leader_that_gives_up_a_valid_lease_at_a_fault_of_one_member_gets_a_warning() 
             (Warns, "only its writes show that it led, and it deletes its key", |r| {
                 *r = orders(Kind::Kill);
                 lock(r, 0);
-                r.etcd.changes.edit()[1] = change("lock/5", 0, 11_000);
+                r.changes()[1] = change("lock/5", 0, 11_000);
             }),
         ],
     );

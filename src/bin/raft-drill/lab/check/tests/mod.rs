@@ -2,24 +2,23 @@
 //! accept.
 
 mod containers;
-mod durability;
 mod failovers;
+mod planted;
 mod probes;
+pub mod reads;
 mod recovery;
 mod traffic;
 mod warm_up;
+pub mod writes;
 
-use super::finding::Rule;
-use super::judge;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
+use super::{Rule, Standard, judge};
+use crate::lab::faults::Kind;
+use crate::lab::history::{
+    Call, Change, Ending, Fault, History, Keys, Method, Ms, Process, Watch, Write,
+};
 
-/// A history of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
-/// The key `a` changes every second, to revision N at second N.
+/// A history of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23
+/// s. The key `a` changes every second, to revision N at second N.
 pub fn history(kind: Kind) -> History {
     let change = |s: u64| Change {
         at: s * 1000,
@@ -94,8 +93,8 @@ fn check(mistake: impl Fn() -> History, rule: Rule, level: Level, variants: &[Va
     for (level, name, change) in [itself, blind].iter().chain(variants) {
         let mut history = mistake();
         change(&mut history);
-        history.etcd.changes.edit().sort_by_key(|change| change.revision);
-        let findings = judge(&history, 11_000).findings;
+        history.changes().sort_by_key(|change| change.revision);
+        let findings = judge(&history, &Standard::default()).findings;
         let of_rule = findings.iter().filter(|finding| finding.rule == rule);
         let found = match of_rule.map(|finding| finding.doubt.is_none()).max() {
             Some(true) => Level::Fails,

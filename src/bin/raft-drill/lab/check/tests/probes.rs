@@ -3,18 +3,14 @@
 
 use super::Level::{Clean, Fails};
 use super::{call, change, check, history, read};
-use crate::lab::check::finding::Rule;
-use crate::lab::check::judge;
 use crate::lab::check::probes::{Downtime, Takeover, lanes};
 use crate::lab::check::recovery::is_pending;
-use crate::lab::check::standard::Standard;
-use crate::lab::check::verdict::{Outcome, decide};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Answer::{No, Silence, Yes};
-use crate::lab::history::instance::{Answer, Answers, Instance, InstanceId, Life, Ms, Roster};
-use crate::lab::history::traffic::{Call, Ending, Method};
+use crate::lab::check::{Outcome, Rule, Standard, decide, judge};
+use crate::lab::faults::Kind;
+use crate::lab::history::Answer::{No, Silence, Yes};
+use crate::lab::history::{
+    Answer, Answers, Call, Ending, Fault, History, Instance, InstanceId, Life, Method, Ms, Roster,
+};
 
 pub const LIMIT: Ms = 11_000;
 pub const END: Ms = 120_000;
@@ -39,11 +35,11 @@ fn lease_until(history: &mut History, expiry: Ms) {
     let renewal = call(Method::KeepAlive, 9000, 9001, Ending::Answered);
     history.etcd.calls = (0..120).map(|s| read(s * 1000)).collect();
     history.etcd.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
-    *history.etcd.changes.edit() = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
+    *history.changes() = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
 }
 
-/// A history with two instances. The first is the leader, and suffers a fault from 10 s to 23 s. Its
-/// lease expires at 15 s, and the second instance leads from 16 s on.
+/// A history with two instances. The first is the leader, and suffers a fault from 10 s to 23 s.
+/// Its lease expires at 15 s, and the second instance leads from 16 s on.
 pub fn failover(kind: Kind) -> History {
     let instance = |leads: &[(Ms, Answer)]| Instance {
         lives: vec![life(0, None)],
@@ -145,31 +141,35 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
             (Clean, "the standby takes over", |r| leads(r, 1, &[(0, No), (16, Yes)])),
             (Clean, "it polls every 10 s", |r| leads(r, 1, &[(0, No), (25, Yes)])),
             (Clean, "it takes over just in time", |r| leads(r, 1, &[(0, No), (55, Yes)])),
-            (Fails, "it takes over too late", |r| leads(r, 1, &[(0, No), (57, Yes)])),
+            (Clean, "it takes over too late, which is only slow", |r| {
+                leads(r, 1, &[(0, No), (57, Yes)]);
+            }),
+            (Fails, "only the old leader's return ends the vacancy", |r| {
+                leads(r, 0, &[(0, Yes), (15, No), (70, Yes)]);
+            }),
             (Clean, "its campaign waits at a frozen member", |r| {
                 hit(r, Kind::Freeze);
                 leads(r, 1, &[(0, No), (57, Yes)]);
             }),
             (Clean, "it waits for a lease of a minute", |r| {
                 lease_until(r, 70_000);
-                r.etcd.calls.edit().last_mut().unwrap().ttl_s = 60;
+                r.calls().last_mut().unwrap().ttl_s = 60;
                 leads(r, 1, &[(0, No), (71, Yes)]);
             }),
             (Fails, "the old leader keeps its lease, and does not act", |r| {
-                r.etcd.changes.edit().pop();
-                r.etcd.calls.edit().last_mut().unwrap().sent = 118_000;
-                r.etcd.calls.edit().last_mut().unwrap().ended = 118_001;
+                r.changes().pop();
+                r.calls().last_mut().unwrap().sent = 118_000;
+                r.calls().last_mut().unwrap().ended = 118_001;
             }),
             (Clean, "the election uses a timeout instead of a lease", |r| {
-                r.etcd.changes.edit().clear();
+                r.changes().clear();
                 leads(r, 1, &[(0, No), (50, Yes)]);
             }),
             (Clean, "the election uses a timeout, beside a registration with a short lease", |r| {
-                *r.etcd.changes.edit() =
-                    vec![change("members/1", 5, 1000), change("members/1", 0, 15_000)];
+                *r.changes() = vec![change("members/1", 5, 1000), change("members/1", 0, 15_000)];
                 leads(r, 1, &[(0, No), (35, Yes)]);
             }),
-            (Fails, "it has no lease, and never takes over", |r| r.etcd.changes.edit().clear()),
+            (Fails, "it has no lease, and never takes over", |r| r.changes().clear()),
             (Clean, "the standby's probe gives no answer", |r| {
                 leads(r, 1, &[(0, No), (12, Silence)]);
             }),
@@ -183,7 +183,7 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
                 leads(r, 0, &[(0, Yes), (15, No), (45, Yes)]);
             }),
             (Clean, "the cluster did not serve", |r| {
-                r.etcd.serving = vec![0..20_000, 115_000..END]
+                r.etcd.serving = vec![0..20_000, 115_000..END];
             }),
             (Clean, "all keep-alives were withheld", |r| {
                 hit(r, Kind::WithholdKeepAlives);
@@ -194,13 +194,24 @@ fn missing_leader_is_reported_when_no_instance_leads_after_the_lease_expires() {
 }
 
 #[test]
+fn takeover_beyond_the_allowance_is_slow() {
+    let slow = || {
+        let mut history = no_leader();
+        leads(&mut history, 1, &[(0, No), (57, Yes)]);
+        history
+    };
+    let in_time = |r: &mut History| leads(r, 1, &[(0, No), (55, Yes)]);
+    check(slow, Rule::SlowTakeover, Fails, &[(Clean, "it is just in time", in_time)]);
+}
+
+#[test]
 fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
     const DOWN: &[(Ms, Answer)] = &[(0, Yes), (10, No), (24, Yes)];
     const UP: &[(Ms, Answer)] = &[(0, Yes)];
     let mistake = || {
         let mut history = failover(Kind::Partition);
         ready(&mut history, [DOWN; 2]);
-        history.etcd.changes.edit().clear();
+        history.changes().clear();
         history.course.asks_leads = false;
         history
     };
@@ -223,8 +234,7 @@ fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
                 leads(r, 0, &[(0, Yes), (10, No)]);
             }),
             (Clean, "it waits for a lock", |r| {
-                *r.etcd.changes.edit() =
-                    vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
+                *r.changes() = vec![change("lock/5", 5, 1000), change("lock/5", 0, 15_000)];
                 r.etcd.queues.insert(b"lock/".to_vec());
                 leads(r, 0, &[(0, No)]);
             }),
@@ -275,13 +285,16 @@ fn application_that_fails_over_correctly_passes_every_fault_of_its_instances() {
         history.course.planned = 1;
         let verdict = decide(&history, &Standard { is_strict: true, ..Standard::default() });
         assert_eq!(verdict.outcome, Outcome::Passed, "{kind:?}");
-        assert_eq!(verdict.takeovers, [Some(Takeover::By(InstanceId::from_index(1), 6000))]);
+        assert_eq!(
+            verdict.judgement.takeovers,
+            [Some(Takeover::By(InstanceId::from_index(1), 6000))]
+        );
     }
 }
 
 #[test]
 fn takeover_time_and_downtime_are_measured_from_the_probes() {
-    let takeover = |history: &History| judge(history, LIMIT).takeovers[0];
+    let takeover = |history: &History| judge(history, &Standard::default()).takeovers[0];
     let mut history = no_leader();
     assert_eq!(takeover(&history), Some(Takeover::Never));
     leads(&mut history, 0, &[(0, Yes), (15, No), (24, Yes)]);
@@ -292,7 +305,7 @@ fn takeover_time_and_downtime_are_measured_from_the_probes() {
     ready(&mut history, [&[(0, Yes), (10, No), (24, Yes)], &[(0, Yes), (12, No), (30, Yes)]]);
     history.etcd.serving = vec![0..12_000, 15_000..END];
     assert_eq!(
-        judge(&history, LIMIT).downtimes,
+        judge(&history, &Standard::default()).downtimes,
         [Some(Downtime { own: 9000, with_cluster: 3000 })]
     );
 }
@@ -305,7 +318,7 @@ fn lab_does_not_infer_a_failed_takeover_from_a_probe_that_the_next_fault_interru
         history.instances[0].leads.periods[1].first = 30_000..30_100;
         let kill = Fault::sample(Kind::KillInstance, None, next_fault, 40_000);
         history.faults.push(Fault { id: 1, ..kill });
-        judge(&history, LIMIT).takeovers[0]
+        judge(&history, &Standard::default()).takeovers[0]
     };
     assert_eq!([30_050, 30_150].map(takeover), [None, Some(Takeover::Never)]);
 }
@@ -330,7 +343,7 @@ fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
         history.etcd.serving = vec![0..16_500, 23_000..END];
         leads(&mut history, 0, &[(0, Yes), (steps_down_s, No)]);
         let verdict = decide(&history, &Standard::default());
-        let doubts = verdict.notes.iter().filter(|note| note.contains("only a stall"));
+        let doubts = verdict.judgement.notes.iter().filter(|note| note.contains("only a stall"));
         (verdict.outcome, doubts.count())
     };
     assert_eq!(verdict(18), (Outcome::Passed, 0));
@@ -342,7 +355,7 @@ fn run_is_inconclusive_when_two_instances_lead_during_a_host_stall() {
 fn lab_delays_the_next_fault_until_the_application_failover_completes_or_times_out() {
     let pending = |mut history: History| {
         history.faults[0].to = 17_000;
-        [20_000, 50_000, 60_000].map(|end| is_pending(&History { end, ..history.clone() }, LIMIT))
+        [18_000, 50_000, 60_000].map(|end| is_pending(&History { end, ..history.clone() }, LIMIT))
     };
     assert_eq!(pending(failover(Kind::CutOff)), [true, false, false]);
     assert_eq!(pending(no_leader()), [true, true, false]);

@@ -2,23 +2,20 @@
 
 use super::traffic::work::stopped;
 use super::{call, change, history, process, read, watch};
-use crate::lab::check::finding::Rule;
-use crate::lab::check::judge;
 use crate::lab::check::recovery::{harm, is_pending};
+use crate::lab::check::{Rule, Standard, judge};
 use crate::lab::etcd::rules::{lock_keys, processes};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::traffic::{Call, Ending, Method, Write};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Ending, History, InstanceId, Method, Ms, Write};
 use serde_json::json;
 
 const LIMIT: Ms = 11_000;
 
 /// Truncates `history` to what had happened by `now`.
 fn at(now: Ms, mut history: History) -> History {
-    history.etcd.calls.edit().retain(|call| call.sent < now);
-    history.etcd.watches.edit().retain(|watch| watch.requested < now);
-    history.etcd.changes.edit().retain(|change| change.at < now);
+    history.calls().retain(|call| call.sent < now);
+    history.watches().retain(|watch| watch.requested < now);
+    history.changes().retain(|change| change.at < now);
     History { end: now, ..history }
 }
 
@@ -68,9 +65,13 @@ fn lab_still_reports_a_client_that_recovers_only_after_the_next_fault() {
     assert!(harm(&at(30_000, broken_watch()), LIMIT).is_empty());
     let mut history = broken_watch();
     history.course.findings = harm(&at(35_000, history.clone()), LIMIT);
-    assert_eq!(judge(&history, LIMIT).findings.len(), 1, "the same finding counts once");
+    assert_eq!(
+        judge(&history, &Standard::default()).findings.len(),
+        1,
+        "the same finding counts once"
+    );
     history.etcd.watches.push(watch(10, 59, 36_000, 60_000, Ending::Failed));
-    let findings = judge(&history, LIMIT).findings;
+    let findings = judge(&history, &Standard::default()).findings;
     assert_eq!((findings.len(), findings[0].rule), (1, Rule::WatchAbandoned));
     assert!(findings[0].what.ends_with("only after the next fault."), "{findings:?}");
 }
@@ -82,9 +83,9 @@ fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
     process(&mut history, "twin", "app", 0..60_000);
     process(&mut history, "tool", "etcdctl", 20_000..20_100);
     history.etcd.processes[0].connections = vec![0, 2];
-    *history.etcd.watches.edit() =
+    *history.watches() =
         vec![watch(1, 9, 0, 30_000, Ending::Failed), watch(1, 9, 0, 22_000, Ending::Failed)];
-    history.etcd.watches.edit()[1].client = "twin".into();
+    history.watches()[1].client = "twin".into();
     let views = json!(processes::views(&at(30_000, history), LIMIT, &["twin"].into()));
     let healthy = json!({
         "name": "", "is_running": true, "connections": {"node2": 2},
@@ -102,7 +103,7 @@ fn lab_page_lists_the_connections_watches_leases_and_locks_of_each_process() {
 fn delete_key_fault_takes_the_key_of_a_lock_and_spares_a_registration() {
     let keys = |queue: &str, is_guarded, instance| {
         let mut history = overdue_lease(60).with_queues([queue.into()]);
-        *history.etcd.changes.edit() = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
+        *history.changes() = vec![change("s/a", 5, 1000), change("leader", 5, 1001)];
         let write = Some(Write { is_guarded, ..Write::default() });
         history.etcd.calls.push(Call { lease: 5, key: "leader".into(), write, ..read(1000) });
         process(&mut history, "", "app", 0..60_000);

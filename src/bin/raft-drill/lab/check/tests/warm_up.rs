@@ -2,15 +2,13 @@
 
 use super::probes::answers;
 use super::{history, process, put, read, watch};
-use crate::lab::check::finding::Rule;
-use crate::lab::check::judge;
 use crate::lab::check::warm_up::{Awaited, awaited};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::etcd::Process;
-use crate::lab::history::instance::Answer::{No, Yes};
-use crate::lab::history::instance::{Instance, InstanceId, Life, Ms, Roster};
-use crate::lab::history::traffic::{Call, Ending, Watch};
+use crate::lab::check::{Rule, Standard, judge};
+use crate::lab::faults::Kind;
+use crate::lab::history::Answer::{No, Yes};
+use crate::lab::history::{
+    Call, Ending, History, Instance, InstanceId, Life, Ms, Process, Roster, Watch,
+};
 use std::ops::Range;
 
 /// The second at which the first fault would begin, if local processes run during the spans in
@@ -64,7 +62,7 @@ fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
     history.instances[0].ready = answers(&[(0, Yes)]);
     assert_eq!(awaited(&history, 40_000), Some(Awaited::Request));
     history.course.asks_leads = true;
-    *history.etcd.calls.edit() = vec![read(0)];
+    *history.calls() = vec![read(0)];
     history.etcd.processes = vec![Process::default()];
     history.instances[0].lives.clone_from(&called);
     assert_eq!(awaited(&history, 40_000), Some(Awaited::Instance(second)));
@@ -77,13 +75,15 @@ fn lab_injects_no_fault_until_all_application_instances_are_up_and_one_leads() {
 }
 
 #[test]
-fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
+fn application_that_leads_without_the_cluster_is_awaited_only_if_it_is_expected_to_call() {
     let instance = Instance { lives: vec![Life::default()], ..Instance::default() };
     let mut history =
         History { instances: vec![instance; 2], roster: Roster::Started, ..History::default() };
     history.course.asks_leads = true;
     assert_eq!(awaited(&history, 40_000), Some(Awaited::Leader));
     history.instances[1].leads = answers(&[(0, No), (40, Yes)]);
+    assert_eq!(awaited(&history, 44_000), None);
+    history.course.expects_calls = true;
     assert_eq!(awaited(&history, 49_000), Some(Awaited::LateRequest));
     assert_eq!(awaited(&history, 51_000), None);
     history.roster = Roster::Declared;
@@ -94,7 +94,7 @@ fn application_that_leads_without_the_cluster_gets_ten_seconds_to_call_it() {
 fn fault_that_affects_no_client_is_noted_as_not_tested() {
     let notes = |kind, watch_from: Ms, member| {
         let watches = vec![Watch { member, ..watch(1, 0, watch_from, 60_000, Ending::Cancelled) }];
-        judge(&history(kind).with_watches(watches), 11_000).notes.join(" ")
+        judge(&history(kind).with_watches(watches), &Standard::default()).notes.join(" ")
     };
     assert_eq!(
         notes(Kind::Compact, 30_000, 0),
@@ -102,7 +102,7 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
     );
     assert!(notes(Kind::Kill, 0, 1).ends_with("no client used that member."));
     let writer = history(Kind::LoseReply).with_calls(vec![put("a", 1, 0)]);
-    assert!(judge(&writer, 11_000).notes[0].ends_with("no client wrote."));
+    assert!(judge(&writer, &Standard::default()).notes[0].ends_with("no client wrote."));
     assert_eq!(notes(Kind::LoseReply, 0, 0), "", "the application never writes");
     assert_eq!([notes(Kind::Compact, 0, 0), notes(Kind::Kill, 0, 0)], [""; 2]);
 }
@@ -110,9 +110,14 @@ fn fault_that_affects_no_client_is_noted_as_not_tested() {
 #[test]
 fn lose_request_fault_is_noted_as_not_tested_when_the_instance_never_writes() {
     let mut history = history(Kind::LoseRequest);
-    assert!(judge(&history, 11_000).notes.join(" ").ends_with("the instance did not write."));
+    assert!(
+        judge(&history, &Standard::default())
+            .notes
+            .join(" ")
+            .ends_with("the instance did not write.")
+    );
     history.etcd.lost_requests.insert(0, [7].into());
-    assert_eq!(judge(&history, 11_000).notes.join(" "), "");
+    assert_eq!(judge(&history, &Standard::default()).notes.join(" "), "");
 }
 
 #[test]
@@ -120,7 +125,7 @@ fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() 
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
         let history = history(Kind::CutOff).with_calls(calls).with_lease_ends([(5, expiry)]);
-        judge(&history, 11_000).notes.join(" ")
+        judge(&history, &Standard::default()).notes.join(" ")
     };
     assert!(notes(40_000).ends_with("the instance's lease outlasted the fault."));
     assert_eq!(notes(15_000), "");
@@ -128,8 +133,9 @@ fn lab_marks_a_disconnection_as_untested_when_the_instances_lease_survives_it() 
 
 #[test]
 fn rule_is_listed_as_not_tested_only_if_the_application_uses_its_feature() {
-    let concerns =
-        |history: &History| judge(history, 11_000).tally.usage.concerns(Rule::WatchAbandoned);
+    let concerns = |history: &History| {
+        judge(history, &Standard::default()).tally.usage.concerns(Rule::WatchAbandoned)
+    };
     let watches = vec![watch(1, 0, 0, 60_000, Ending::Cancelled)];
     assert!(concerns(&history(Kind::Kill).with_watches(watches)));
     assert!(!concerns(&history(Kind::Kill)));

@@ -1,0 +1,128 @@
+//! Tests the rules for `--write`.
+
+use super::Level::{Clean, Fails};
+use super::check;
+use super::probes::{END, LIMIT, failover, hit};
+use crate::lab::check::probes::Downtime;
+use crate::lab::check::recovery::is_pending;
+use crate::lab::check::{Rule, Standard, judge};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Answers, Entry, History, InstanceId, Ledger, Ms};
+use std::ops::Range;
+
+/// Sends ten writes a second to each of two instances, which acknowledge them in these seconds.
+pub fn acknowledge(history: &mut History, seconds: [Range<Ms>; 2]) {
+    history.course.asks_write = true;
+    history.ledger = Ledger::default();
+    let [first, second] = seconds;
+    for at in (0..END).step_by(100) {
+        for (index, seconds) in [&first, &second].into_iter().enumerate() {
+            let (number, instance) =
+                (history.ledger.entries.len() as u64 + 1, InstanceId::from_index(index));
+            let is_acknowledged = seconds.contains(&(at / 1000));
+            history.ledger.entries.push(Entry {
+                number,
+                instance,
+                sent: at,
+                ended: at,
+                is_acknowledged,
+            });
+        }
+    }
+}
+
+/// Like `failover`, but only the acknowledgements show the leader. They pause from 10 s to 16 s.
+pub fn orders(kind: Kind) -> History {
+    let mut history = failover(kind);
+    (history.course.asks_leads, history.course.asks_ready) = (false, false);
+    for instance in &mut history.instances {
+        (instance.leads, instance.ready) = (Answers::default(), Answers::default());
+    }
+    acknowledge(&mut history, [0..10, 16..120]);
+    history
+}
+
+#[test]
+fn downtime_is_the_pause_between_acknowledgements_although_a_standby_is_ready() {
+    let mut history = failover(Kind::KillInstance);
+    assert_eq!(
+        judge(&history, &Standard::default()).downtimes,
+        [Some(Downtime { own: 0, with_cluster: 0 })]
+    );
+    acknowledge(&mut history, [0..10, 33..120]);
+    history.etcd.serving = vec![0..12_000, 15_000..END];
+    let downtime = Downtime { own: 20_100, with_cluster: 3000 };
+    assert_eq!(judge(&history, &Standard::default()).downtimes, [Some(downtime)]);
+    history.etcd.serving = vec![0..9900, 33_000..END];
+    let downtime = Downtime { own: 100, with_cluster: 23_100 };
+    assert_eq!(
+        judge(&history, &Standard::default()).downtimes,
+        [Some(downtime)],
+        "the cluster was down as long"
+    );
+}
+
+#[test]
+fn long_pause_of_the_writes_is_named_after_what_ended_it() {
+    let rules = |edit: fn(&mut History)| {
+        let mut history = orders(Kind::KillInstance);
+        edit(&mut history);
+        let findings = judge(&history, &Standard::default()).findings;
+        findings.iter().map(|finding| finding.rule.name()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(rules(|r| acknowledge(r, [0..10, 0..0])), "no-leader");
+    assert_eq!(rules(|r| acknowledge(r, [0..10, 52..120])), "slow-takeover");
+    assert_eq!(rules(|r| acknowledge(r, [0..10, 50..120])), "", "just in time");
+    let old_leader_returns = |r: &mut History| {
+        acknowledge(r, [0..120, 0..0]);
+        r.ledger.entries.edit().retain(|entry| !(10_000..60_000).contains(&entry.ended));
+    };
+    assert_eq!(rules(old_leader_returns), "no-leader");
+    let outage = |r: &mut History| {
+        acknowledge(r, [0..10, 52..120]);
+        hit(r, Kind::Outage);
+        r.etcd.serving = vec![0..10_000, 23_000..END];
+    };
+    assert_eq!(rules(outage), "", "the cluster was down too");
+    let with_leader = || {
+        let mut history = failover(Kind::KillInstance);
+        acknowledge(&mut history, [0..10, 52..120]);
+        history
+    };
+    check(with_leader, Rule::NotReady, Fails, &[]);
+}
+
+#[test]
+fn equal_instance_that_never_takes_writes_again_is_not_ready() {
+    let mistake = || {
+        let mut history = orders(Kind::KillInstance);
+        acknowledge(&mut history, [0..10, 0..120]);
+        history
+    };
+    let returns = |r: &mut History| {
+        acknowledge(r, [0..120, 0..120]);
+        r.ledger
+            .entries
+            .edit()
+            .retain(|it| it.number % 2 == 0 || !(10_000..70_000).contains(&it.ended));
+    };
+    let variants = [
+        (Clean, "it returns within a minute", returns as fn(&mut _)),
+        (Clean, "it has become a standby", |r| acknowledge(r, [0..10, 16..120])),
+    ];
+    check(mistake, Rule::NotReady, Fails, &variants);
+}
+
+#[test]
+fn lab_delays_the_next_fault_until_writes_are_acknowledged_again() {
+    let pending = |resumed: Ms| {
+        let mut history = orders(Kind::Partition);
+        acknowledge(&mut history, [0..10, resumed..120]);
+        [30_000, 45_000, 60_000].map(|end| {
+            let mut past = History { end, ..history.clone() };
+            past.ledger.entries.edit().retain(|entry| entry.ended < end);
+            is_pending(&past, LIMIT)
+        })
+    };
+    assert_eq!([pending(40), pending(120)], [[true, false, false], [true, true, false]]);
+}
