@@ -64,8 +64,8 @@ def readme(folder):
     [command] = block("README.md", "lab run")
     output = run(command, folder, 1)
     assert "The lab's cluster replaces etcd:2379." in output, output
-    assert "FAILED two-leaders: instance 1 and instance 2, at fault 2" in output, output
-    assert re.search(r"\| instance \d: lease/keepalive", output), "no output of a container"
+    assert "FAILED two-leaders: app-1 and app-2, at fault 2" in output, output
+    assert re.search(r"\| app-\d: lease/keepalive", output), "no output of a container"
     assert "Failed: 5 failovers" in output, output
 
 
@@ -95,7 +95,7 @@ def redis(folder):
     header = (EXAMPLES / "redis/compose.yml").read_text()
     command = re.search(r"#   (raft-drill .*\\\n)#(.*)", header).expand(r"\1\2")
     output = run(f"{command} --report {folder}", EXAMPLES / "redis", 1)
-    assert "FAILED write-lost: instance 1, at fault 1, isolate instance 1" in output, output
+    assert "FAILED write-lost: redis1, at fault 1, isolate instance 1" in output, output
     assert "never called the cluster" in output, output
 
 
@@ -104,7 +104,7 @@ def skipped_fault(folder: Path) -> None:
     app = {"command": ["python3", "-m", "http.server"]}
     copy_of_election(folder, json.dumps({"services": {"app": app}}))
     command = ELECTION.replace("--leads :8000/leader", "--compose more.yml --write true")
-    output = run(f"{command} --scenario kill-instance,cut-off", folder, 75)
+    output = run(f"{command} --scenario kill-instance:1:2s,cut-off", folder, 75)
     assert "Void: the fault cut-off of --scenario was skipped" in output, output
 
 

@@ -174,19 +174,38 @@ async fn labs_ready_probe_bypasses_the_faults_injected_into_client_connections()
 
 #[test]
 #[ignore = "needs etcdctl"]
-fn lab_rejects_unknown_instances_and_reports_which_instance_failed() {
+fn lab_needs_instances_for_their_faults_and_reports_which_instance_failed() {
     judged(&["--scenario=cut-off"], "put", 75, "need --instances");
-    judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "cannot target instance 3");
     judged(&["--instances=2"], "put; test $LAB_INSTANCE = 1", 1, "instance 2 ended with exit");
 }
 
 #[test]
-fn lab_refuses_a_leader_probe_url_that_is_the_same_for_all_instances() {
+fn lab_refuses_a_shared_leader_probe_and_an_unknown_instance_before_it_starts() {
+    for (option, cause) in [
+        ("--leads=http://127.0.0.1:1/", "$LAB_INSTANCE"),
+        ("--scenario=cut-off:3", "cannot target instance 3"),
+    ] {
+        let dir = TempDir::new().expect("a temporary directory");
+        let words = ["run", "--instances=2", option, "--", "true"];
+        let output = lab::command(dir.path()).args(words).output().expect("raft-drill is built");
+        assert_eq!(output.status.code(), Some(2));
+        assert!(String::from_utf8_lossy(&output.stderr).contains(cause), "{output:?}");
+    }
+}
+
+#[test]
+fn instances_that_share_the_writes_are_each_hit_and_the_report_shows_no_etcd() {
     let dir = TempDir::new().expect("a temporary directory");
-    let words = ["run", "--instances=2", "--leads=http://127.0.0.1:1/", "--", "true"];
-    let output = lab::command(dir.path()).args(words).output().expect("raft-drill is built");
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("$LAB_INSTANCE"), "{output:?}");
+    let write = "--write=! flock --nonblock lock$LAB_INSTANCE true && echo $LAB_NUMBER >> orders";
+    let options =
+        ["--instances=2", "--scenario=quick", "--fault-duration-s=2", LENIENT, write, READ];
+    run(&dir, &options, "exec flock lock$LAB_INSTANCE sleep 600");
+    let verdict = verdict_file(&dir);
+    let summary = verdict["summary"].as_str().expect("a summary");
+    assert!(summary.starts_with("each of 2 instances killed for 2 s;"), "{verdict}");
+    assert_eq!((&verdict["failovers"], &verdict["writes"]["lost"]), (&0.into(), &0.into()));
+    let page = std::fs::read_to_string(dir.path().join("lab-report/report.html")).expect("a page");
+    assert!(!page.contains("node1") && !page.contains("<th>wait"), "{page}");
 }
 
 #[test]

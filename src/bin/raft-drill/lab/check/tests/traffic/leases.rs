@@ -1,12 +1,10 @@
 //! Tests the rules for leases and their keys.
 
-use crate::lab::check::finding::Rule;
+use crate::lab::check::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, history, put};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Change, Ending, Method, Write};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Change, Ending, History, Method, Ms, Write};
 
 /// An unsuccessful keep-alive for lease 5.
 fn attempt(sent: Ms, ended: Ms, ending: Ending) -> Call {
@@ -37,23 +35,21 @@ fn lease_expiry_is_reported_when_keep_alives_wait_at_a_faulty_member() {
         Rule::LeaseLost,
         Fails,
         &[
-            (Warns, "it got a new lease", |r| r.etcd.calls.push(grant(6, 24_000))),
+            (Warns, "it got a new lease", |r| r.calls().push(grant(6, 24_000))),
             (Clean, "it got a new lease, and its stream takes no deadline", |r| {
-                r.etcd.calls.push(grant(6, 24_000));
-                r.etcd.calls.edit()[1].is_streamed = true;
+                r.calls().push(grant(6, 24_000));
+                r.calls()[1].is_streamed = true;
             }),
             (Clean, "keep-alives were withheld", |r| r.faults[0].kind = Kind::WithholdKeepAlives),
             (Clean, "there was no quorum", |r| r.etcd.serving = vec![0..10_000, 14_000..60_000]),
-            (Clean, "it revoked the lease", |r| r.etcd.calls.push(revoke(12_000))),
-            (Clean, "it let the lease end, and looked", |r| r.etcd.calls.edit()[1].sent = 22_999),
-            (Clean, "its member was healthy, and the host slow", |r| {
-                r.etcd.calls.edit()[1].member = 1
-            }),
+            (Clean, "it revoked the lease", |r| r.calls().push(revoke(12_000))),
+            (Clean, "it let the lease end, and looked", |r| r.calls()[1].sent = 22_999),
+            (Clean, "its member was healthy, and the host slow", |r| r.calls()[1].member = 1),
             (Clean, "it left the member in time", |r| {
-                r.etcd.calls.edit()[1] = attempt(11_000, 12_000, Ending::Cancelled);
-                r.etcd.calls.push(attempt(16_000, 16_001, Ending::Answered));
+                r.calls()[1] = attempt(11_000, 12_000, Ending::Cancelled);
+                r.calls().push(attempt(16_000, 16_001, Ending::Answered));
             }),
-            (Clean, "too little time was left", |r| r.etcd.calls.edit()[1].sent = 13_000),
+            (Clean, "too little time was left", |r| r.calls()[1].sent = 13_000),
         ],
     );
 }
@@ -65,19 +61,16 @@ fn lab_reports_a_client_that_stops_sending_keep_alives_after_an_error() {
         Rule::KeepAliveStopped,
         Fails,
         &[
-            (Warns, "its keep-alive may have been refused", |r| r.etcd.calls.edit().truncate(1)),
+            (Warns, "its keep-alive may have been refused", |r| r.calls().truncate(1)),
             (Warns, "it renews the ended lease for ever", |r| {
-                r.etcd
-                    .calls
-                    .edit()
-                    .extend((16..60).map(|s| attempt(s * 1000, s * 1000, Ending::Answered)));
+                r.calls().extend((16..60).map(|s| attempt(s * 1000, s * 1000, Ending::Answered)));
             }),
             (Clean, "it stopped without a fault", |r| {
-                r.etcd.calls.edit().truncate(1);
+                r.calls().truncate(1);
                 r.faults[0].member = Some(1);
             }),
             (Clean, "the lease still lives", |r| r.etcd.lease_ends.clear()),
-            (Clean, "it got a new lease", |r| r.etcd.calls.push(grant(6, 40_000))),
+            (Clean, "it got a new lease", |r| r.calls().push(grant(6, 40_000))),
             (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
         ],
     );
@@ -86,7 +79,7 @@ fn lab_reports_a_client_that_stops_sending_keep_alives_after_an_error() {
 #[test]
 fn lab_reports_a_client_that_does_not_recreate_its_key_after_the_lease_expires() {
     fn register(history: &mut History, key: &str) {
-        history.etcd.calls.edit().extend([grant(6, 24_000), renewal(6, 59_000)]);
+        history.calls().extend([grant(6, 24_000), renewal(6, 59_000)]);
         history.etcd.changes.push(change(key, 6, 24_000));
     }
     let mistake = || {
@@ -98,36 +91,36 @@ fn lab_reports_a_client_that_does_not_recreate_its_key_after_the_lease_expires()
         Rule::RegistrationLost,
         Fails,
         &[
-            (Fails, "it got a lease, but put no key", |r| r.etcd.calls.push(grant(6, 24_000))),
-            (Fails, "it revoked the expired lease", |r| r.etcd.calls.push(revoke(23_000))),
+            (Fails, "it got a lease, but put no key", |r| r.calls().push(grant(6, 24_000))),
+            (Fails, "it revoked the expired lease", |r| r.calls().push(revoke(23_000))),
             (Fails, "only a sibling returned", |r| {
-                r.etcd.changes.edit().extend([change("s/b", 7, 1001), change("s/b", 0, 14_901)]);
+                r.changes().extend([change("s/b", 7, 1001), change("s/b", 0, 14_901)]);
                 register(r, "s/b");
             }),
             (Fails, "it does not renew the new lease", |r| {
-                r.etcd.calls.push(grant(6, 24_000));
-                r.etcd.changes.edit().extend([change("s/a", 6, 24_000), change("s/a", 0, 30_000)]);
+                r.calls().push(grant(6, 24_000));
+                r.changes().extend([change("s/a", 6, 24_000), change("s/a", 0, 30_000)]);
                 r.etcd.lease_ends.insert(6, 30_000);
             }),
             (Warns, "the key was a contender's", |r| r.etcd.queues = [b"s/".to_vec()].into()),
             (Warns, "another key of the lease returned", |r| {
-                r.etcd.changes.edit().extend([change("t/b", 5, 1001), change("t/b", 0, 14_901)]);
+                r.changes().extend([change("t/b", 5, 1001), change("t/b", 0, 14_901)]);
                 register(r, "t/b");
             }),
             (Fails, "another client took the lease's other key", |r| {
-                r.etcd.changes.edit().extend([change("t", 5, 1001), change("t", 0, 14_901)]);
-                r.etcd.changes.push(change("t", 9, 24_000));
+                r.changes().extend([change("t", 5, 1001), change("t", 0, 14_901)]);
+                r.changes().push(change("t", 9, 24_000));
             }),
             (Clean, "the key returned", |r| register(r, "s/a")),
             (Clean, "the key returned under a new name", |r| register(r, "s/6")),
             (Clean, "the key returned in a new directory", |r| register(r, "s/6/a")),
             (Clean, "the key returned without a lease", |r| {
-                r.etcd.changes.push(Change { is_delete: false, ..change("s/a", 0, 24_000) });
+                r.changes().push(Change { is_delete: false, ..change("s/a", 0, 24_000) });
             }),
-            (Clean, "it revoked the lease", |r| r.etcd.calls.push(revoke(12_000))),
-            (Clean, "it deleted the key", |r| r.etcd.changes.edit()[1] = change("s/a", 0, 5000)),
-            (Clean, "it let the lease end", |r| r.etcd.calls.edit().truncate(1)),
-            (Clean, "it never renewed the lease", |r| *r.etcd.calls.edit() = vec![grant(5, 9000)]),
+            (Clean, "it revoked the lease", |r| r.calls().push(revoke(12_000))),
+            (Clean, "it deleted the key", |r| r.changes()[1] = change("s/a", 0, 5000)),
+            (Clean, "it let the lease end", |r| r.calls().truncate(1)),
+            (Clean, "it never renewed the lease", |r| *r.calls() = vec![grant(5, 9000)]),
             (Clean, "the run ended soon", |r| r.end = 30_000),
         ],
     );
@@ -138,14 +131,9 @@ fn lab_reports_a_client_that_rewrites_a_leased_key_without_a_lease() {
     let mistake = || {
         let mut history =
             leased(Kind::WithholdKeepAlives, attempt(11_000, 23_000, Ending::Answered));
-        history
-            .etcd
-            .calls
-            .edit()
-            .extend([Call { lease: 5, ..put("s/a", 0, 1000) }, put("s/a", 0, 24_000)]);
+        history.calls().extend([Call { lease: 5, ..put("s/a", 0, 1000) }, put("s/a", 0, 24_000)]);
         let unleased = Change { is_delete: false, ..change("s/a", 0, 24_000) };
-        *history.etcd.changes.edit() =
-            vec![change("s/a", 5, 1000), change("s/a", 0, 14_900), unleased];
+        *history.changes() = vec![change("s/a", 5, 1000), change("s/a", 0, 14_900), unleased];
         history
     };
     check(
@@ -154,18 +142,16 @@ fn lab_reports_a_client_that_rewrites_a_leased_key_without_a_lease() {
         Fails,
         &[
             (Warns, "it wrote another value", |r| {
-                r.etcd.calls.edit()[3].write = Some(Write { shape: 1, ..Write::default() });
+                r.calls()[3].write = Some(Write { shape: 1, ..Write::default() });
             }),
-            (Clean, "it named a new lease", |r| r.etcd.changes.edit()[2].lease = 6),
+            (Clean, "it named a new lease", |r| r.changes()[2].lease = 6),
             (Clean, "it attached the lease afterwards", |r| {
-                r.etcd.changes.push(change("s/a", 6, 24_100));
+                r.changes().push(change("s/a", 6, 24_100));
             }),
-            (Clean, "it deleted the key again", |r| r.etcd.changes.push(change("s/a", 0, 30_000))),
-            (Clean, "another client put the key", |r| {
-                r.etcd.calls.edit()[3].client = "other".into()
-            }),
+            (Clean, "it deleted the key again", |r| r.changes().push(change("s/a", 0, 30_000))),
+            (Clean, "another client put the key", |r| r.calls()[3].client = "other".into()),
             (Clean, "it never kept that lease alive", |r| {
-                r.etcd.calls.edit().splice(..2, [grant(5, 900)]);
+                r.calls().splice(..2, [grant(5, 900)]);
             }),
         ],
     );

@@ -1,13 +1,11 @@
 //! Tests the rules for locks and elections.
 
-use crate::lab::check::finding::Rule;
+use crate::lab::check::Rule;
+use crate::lab::check::probes::Roles;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, history, process, put};
-use crate::lab::etcd::rules::{LockQueue, lock_queue};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::instance::{InstanceId, Ms};
-use crate::lab::history::traffic::{Call, Ending, Keys, Method, Write};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Ending, History, InstanceId, Keys, Method, Ms, Write};
 use std::ops::Range;
 
 /// Attributes `call` to the contender with this `lease` (1 or 2), on that contender's connection.
@@ -45,14 +43,14 @@ fn is_of(call: &Call, lease: u64) -> bool {
 }
 
 fn share_agent(history: &mut History) {
-    for call in history.etcd.calls.edit() {
+    for call in history.calls() {
         call.client = "library".into();
     }
 }
 
 fn share_all(history: &mut History) {
     share_agent(history);
-    for call in history.etcd.calls.edit() {
+    for call in history.calls() {
         call.connection = None;
     }
 }
@@ -63,7 +61,7 @@ fn list(history: &mut History) {
 }
 
 fn stop_in_time(history: &mut History) {
-    history.etcd.calls.edit().retain(|call| !is_of(call, 1) || call.sent < 16_500);
+    history.calls().retain(|call| !is_of(call, 1) || call.sent < 16_500);
 }
 
 #[test]
@@ -75,10 +73,10 @@ fn lab_reports_a_client_that_keeps_writing_after_losing_its_lock() {
         &[
             (Fails, "only their connections differ", share_agent),
             (Fails, "the lock is a single key", |r| {
-                *r.etcd.changes.edit() =
+                *r.changes() =
                     vec![change("l", 1, 1000), change("l", 0, 15_000), change("l", 2, 15_500)];
                 let write = Some(Write { is_guarded: true, ..Write::default() });
-                r.etcd.calls.edit().extend(
+                r.calls().extend(
                     [1, 2].map(|id| {
                         by(id, Call { write, lease: id.cast_signed(), ..put("l", 0, 900) })
                     }),
@@ -87,23 +85,19 @@ fn lab_reports_a_client_that_keeps_writing_after_losing_its_lock() {
             (Fails, "the contenders sort the queue themselves", list),
             (Clean, "instances list their registrations, and both write", |r| {
                 list(r);
-                r.etcd.calls.edit().extend(writes(2, "result", 2..15));
+                r.calls().extend(writes(2, "result", 2..15));
             }),
-            (Warns, "the successor came late", |r| r.etcd.calls.edit()[1].sent = 14_500),
+            (Warns, "the successor came late", |r| r.calls()[1].sent = 14_500),
             (Fails, "only their values differ", share_all),
             (Warns, "only the values differ, and nobody had waited", |r| {
                 share_all(r);
-                r.etcd.changes.edit().remove(1);
+                r.changes().remove(1);
             }),
-            (Warns, "the successor writes nothing", |r| {
-                r.etcd.calls.edit().retain(|call| !is_of(call, 2))
-            }),
+            (Warns, "the successor writes nothing", |r| r.calls().retain(|call| !is_of(call, 2))),
             (Clean, "it stops in time", stop_in_time),
             (Clean, "it was frozen, and writes once on resuming", |r| {
                 r.faults[0].kind = Kind::FreezeInstance;
-                r.etcd
-                    .calls
-                    .edit()
+                r.calls()
                     .retain(|call| !is_of(call, 1) || call.sent < 10_000 || call.sent / 1000 == 23);
             }),
             (Fails, "it was frozen, and goes on writing", |r| {
@@ -114,25 +108,21 @@ fn lab_reports_a_client_that_keeps_writing_after_losing_its_lock() {
                 share_all(r);
             }),
             (Clean, "its writes are guarded", |r| {
-                for write in r.etcd.calls.edit().iter_mut().filter_map(|call| call.write.as_mut()) {
+                for write in r.calls().iter_mut().filter_map(|call| call.write.as_mut()) {
                     write.is_guarded = true;
                 }
             }),
             (Clean, "contenders write while they wait", |r| {
-                r.etcd.calls.edit().extend(writes(2, "result", 2..15));
+                r.calls().extend(writes(2, "result", 2..15));
             }),
             (Clean, "it writes only its status", |r| {
                 stop_in_time(r);
-                r.etcd.calls.edit().extend(writes(1, "status/1", 2..60).chain(writes(
-                    2,
-                    "status/2",
-                    2..60,
-                )));
+                r.calls().extend(writes(1, "status/1", 2..60).chain(writes(2, "status/2", 2..60)));
             }),
             (Clean, "it has won again", |r| {
-                r.etcd.calls.edit().retain(|call| !is_of(call, 2));
-                r.etcd.calls.edit()[1].client = r.etcd.calls.edit()[0].client.clone();
-                r.etcd.calls.edit()[1].connection = Some(1);
+                r.calls().retain(|call| !is_of(call, 2));
+                r.calls()[1].client = r.calls()[0].client.clone();
+                r.calls()[1].connection = Some(1);
             }),
             (Clean, "the keys are registrations", |r| r.etcd.queues.clear()),
         ],
@@ -158,12 +148,12 @@ fn client_queued_behind_its_own_lock_key_is_reported_as_self_deadlock() {
         &[
             (Warns, "it sorts the queue itself", list),
             (Clean, "nobody reads these keys", |r| r.etcd.queues.clear()),
-            (Clean, "it has two contenders", |r| r.etcd.calls.edit()[0].ending = Ending::Answered),
+            (Clean, "it has two contenders", |r| r.calls()[0].ending = Ending::Answered),
             (Clean, "its retry found the key", |r| {
-                r.etcd.calls.push(Call { lease: 1, ..put("l/x", 0, 10_050) });
+                r.calls().push(Call { lease: 1, ..put("l/x", 0, 10_050) });
             }),
-            (Clean, "it deleted the first key", |r| r.etcd.changes.push(change("l/x", 0, 24_000))),
-            (Clean, "it lets the first lease expire", |r| r.etcd.calls.edit()[2].sent = 9000),
+            (Clean, "it deleted the first key", |r| r.changes().push(change("l/x", 0, 24_000))),
+            (Clean, "it lets the first lease expire", |r| r.calls()[2].sent = 9000),
         ],
     );
 }
@@ -172,7 +162,7 @@ fn client_queued_behind_its_own_lock_key_is_reported_as_self_deadlock() {
 fn lab_warns_about_a_lock_holder_that_never_renews_its_lease() {
     let mistake = || {
         let mut history = two_holders();
-        history.etcd.calls.edit().truncate(2);
+        history.calls().truncate(2);
         history
     };
     check(
@@ -180,13 +170,13 @@ fn lab_warns_about_a_lock_holder_that_never_renews_its_lease() {
         Rule::LeaseNotRenewed,
         Warns,
         &[
-            (Clean, "it released the lock", |r| r.etcd.changes.edit()[2] = change("l/x", 0, 5000)),
+            (Clean, "it released the lock", |r| r.changes()[2] = change("l/x", 0, 5000)),
             (Clean, "it takes the lock again and again", |r| {
-                r.etcd.calls.push(by(1, call(Method::Grant, 16_000, 16_001, Ending::Answered)));
+                r.calls().push(by(1, call(Method::Grant, 16_000, 16_001, Ending::Answered)));
             }),
             (Clean, "a fault stopped its keep-alives", |r| {
                 let attempt = call(Method::KeepAlive, 11_000, 23_000, Ending::Answered);
-                r.etcd.calls.push(by(1, Call { lease: 1, ..attempt }));
+                r.calls().push(by(1, Call { lease: 1, ..attempt }));
             }),
             (Clean, "its process has ended", |r| process(r, "contender 1", "job", 0..5000)),
             (Clean, "the keys are not a lock", |r| r.etcd.queues.clear()),
@@ -202,8 +192,11 @@ fn lab_infers_the_holder_and_the_waiters_of_a_lock_from_recorded_traffic() {
         process(&mut history, client, "app", 0..60_000);
         history.etcd.processes[id.index()].instance = Some(id);
     }
-    assert_eq!(lock_queue(&history, 11_000), LockQueue { holder: Some(second), waiters: vec![] });
-    history.etcd.changes.edit().retain(|change| !change.is_delete);
-    let both = LockQueue { holder: Some(first), waiters: vec![second] };
-    assert_eq!(lock_queue(&history, 11_000), both);
+    let queue = |history: &History| {
+        let Roles { holder, waiters, .. } = Roles::of(history, 11_000);
+        (holder, waiters)
+    };
+    assert_eq!(queue(&history), (Some(second), vec![]));
+    history.changes().retain(|change| !change.is_delete);
+    assert_eq!(queue(&history), (Some(first), vec![second]));
 }

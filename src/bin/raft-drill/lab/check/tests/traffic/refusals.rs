@@ -1,14 +1,11 @@
 //! Tests the rules for clients that wait for a dead member.
 
-use crate::lab::check::finding::Rule;
-use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, history, read, watch};
+use crate::lab::check::{Rule, Standard, judge};
 use crate::lab::etcd::rules::Recovery;
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending, Method};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Ending, History, Method, Ms};
 
 /// Regular reads at the first member, except while that member is down.
 fn reads(every: Ms) -> Vec<Call> {
@@ -20,7 +17,7 @@ fn reads(every: Ms) -> Vec<Call> {
 }
 
 fn keep_alives(history: &mut History) {
-    for recorded in history.etcd.calls.edit() {
+    for recorded in history.calls() {
         *recorded = Call {
             lease: 5,
             ttl_s: 60,
@@ -39,30 +36,26 @@ fn lab_reports_a_client_that_waits_for_a_dead_member_instead_of_failing_over() {
         &[
             (Fails, "the member was stopped", |r| r.faults[0].kind = Kind::Stop),
             (Clean, "it calls another member", |r| {
-                r.etcd.calls.push(Call { member: 1, ..read(12_000) });
+                r.calls().push(Call { member: 1, ..read(12_000) });
             }),
             (Clean, "the member was back within the timeout", |r| r.faults[0].to = 20_000),
             (Clean, "no member served", |r| r.etcd.serving = vec![0..10_000, 20_000..60_000]),
-            (Clean, "it polls every 7 s", |r| *r.etcd.calls.edit() = reads(7000)),
+            (Clean, "it polls every 7 s", |r| *r.calls() = reads(7000)),
             (Clean, "it makes such pauses by itself", |r| {
-                r.etcd.calls.edit().retain(|call| !(30_000..45_000).contains(&call.sent));
+                r.calls().retain(|call| !(30_000..45_000).contains(&call.sent));
             }),
             (Clean, "it had fallen silent before", |r| {
-                r.etcd.calls.edit().retain(|call| !(5000..10_000).contains(&call.sent));
+                r.calls().retain(|call| !(5000..10_000).contains(&call.sent));
             }),
             (Clean, "it had finished, and gets new work much later", |r| {
-                r.etcd.calls.edit().retain(|call| !(10_000..40_000).contains(&call.sent));
+                r.calls().retain(|call| !(10_000..40_000).contains(&call.sent));
             }),
-            (Clean, "it calls only on demand", |r| {
-                *r.etcd.calls.edit() = vec![read(9900), read(23_100)]
-            }),
+            (Clean, "it calls only on demand", |r| *r.calls() = vec![read(9900), read(23_100)]),
             (Clean, "it calls twice for each trigger", |r| {
-                *r.etcd.calls.edit() = [9800, 9900, 23_100, 23_200].map(read).into();
+                *r.calls() = [9800, 9900, 23_100, 23_200].map(read).into();
             }),
             (Clean, "its next call goes to another member", |r| {
-                r.etcd
-                    .calls
-                    .edit()
+                r.calls()
                     .iter_mut()
                     .filter(|call| call.sent > 10_000)
                     .for_each(|call| call.member = 1);
@@ -74,7 +67,10 @@ fn lab_reports_a_client_that_waits_for_a_dead_member_instead_of_failing_over() {
             }),
         ],
     );
-    assert_eq!(judge(&mistake(), 11_000).slowest, [Some((Recovery::After(13_001), "".into()))]);
+    assert_eq!(
+        judge(&mistake(), &Standard::default()).slowest,
+        [Some((Recovery::After(13_001), "".into()))]
+    );
 }
 
 #[test]
@@ -90,21 +86,21 @@ fn lab_reports_a_watch_that_waits_for_a_dead_member_instead_of_failing_over() {
         Rule::WatchStranded,
         Fails,
         &[
-            (Warns, "nothing changed", |r| r.etcd.changes.edit().clear()),
+            (Warns, "nothing changed", |r| r.changes().clear()),
             (Warns, "the key is a leader's, which stayed", |r| {
-                *r.etcd.changes.edit() = vec![change("a", 5, 1)]
+                *r.changes() = vec![change("a", 5, 1)];
             }),
             (Clean, "--leads judges that election", |r| {
-                *r.etcd.changes.edit() = vec![change("a", 5, 1)];
+                *r.changes() = vec![change("a", 5, 1)];
                 r.course.asks_leads = true;
             }),
             (Clean, "it resumes at another member", |r| {
-                r.etcd.watches.edit()[1].member = 1;
-                r.etcd.watches.edit()[1].requested = 11_000;
+                r.watches()[1].member = 1;
+                r.watches()[1].requested = 11_000;
             }),
             (Clean, "the member was back within the timeout", |r| r.faults[0].to = 20_000),
             (Clean, "it polls meanwhile", |r| {
-                r.etcd.calls.edit().extend((11..23).map(|s| Call { member: 1, ..read(s * 1000) }));
+                r.calls().extend((11..23).map(|s| Call { member: 1, ..read(s * 1000) }));
             }),
         ],
     );

@@ -1,12 +1,10 @@
 //! Tests the rules for locks that clients wait for, but that no client actively holds.
 
-use crate::lab::check::finding::Rule;
+use crate::lab::check::Rule;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, change, check, history};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Ending, Keys, Method, Write};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Ending, History, Keys, Method, Ms, Write};
 
 fn campaign(method: Method, lease: i64, at: Ms, ending: Ending) -> Call {
     let (key, write) =
@@ -20,7 +18,7 @@ fn renewal(client: &str, lease: i64, at: Ms) -> Call {
 }
 
 fn name_key(history: &mut History, key: &str) {
-    for call in history.etcd.calls.edit() {
+    for call in history.calls() {
         call.key = key.into();
     }
 }
@@ -38,14 +36,14 @@ fn lab_reports_a_lock_that_stays_free_because_every_attempt_to_take_it_is_refuse
         Fails,
         &[
             (Clean, "another contender holds the lock", |r| {
-                r.etcd.changes.push(change("l/6", 6, 24_000));
+                r.changes().push(change("l/6", 6, 24_000));
             }),
-            (Clean, "it gets a new lease within the timeout", |r| r.etcd.calls.edit().truncate(10)),
-            (Clean, "--leads is asked instead", |r| r.course.asks_leads = true),
+            (Clean, "it gets a new lease within the timeout", |r| r.calls().truncate(10)),
+            (Fails, "--leads is asked too", |r| r.course.asks_leads = true),
             (Clean, "the key is its registration", |r| name_key(r, "services/a")),
             (Fails, "two clients want the single key", |r| {
                 name_key(r, "leader");
-                r.etcd.calls.edit()[1].client = "twin".into();
+                r.calls()[1].client = "twin".into();
             }),
         ],
     );
@@ -66,13 +64,13 @@ fn lab_reports_a_failed_lock_call_whose_leftover_key_blocks_other_clients() {
         Fails,
         &[
             (Clean, "its retry wins the lock", |r| {
-                r.etcd.calls.push(campaign(Method::Lock, 5, 11_000, Ending::Answered));
+                r.calls().push(campaign(Method::Lock, 5, 11_000, Ending::Answered));
             }),
-            (Clean, "it lets the lease expire", |r| r.etcd.calls.edit()[1] = renewal("", 5, 9000)),
-            (Clean, "nobody waits", |r| drop(r.etcd.changes.edit().pop())),
+            (Clean, "it lets the lease expire", |r| r.calls()[1] = renewal("", 5, 9000)),
+            (Clean, "nobody waits", |r| drop(r.changes().pop())),
             (Warns, "it has read the queue", |r| {
                 let read = call(Method::Range, 11_000, 11_001, Ending::Answered);
-                r.etcd.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..read });
+                r.calls().push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..read });
             }),
         ],
     );
@@ -86,19 +84,15 @@ fn client_queued_behind_its_own_abandoned_lock_key_gets_a_warning() {
         Warns,
         &[
             (Clean, "it has tried to revoke the lease", |r| {
-                r.etcd.calls.push(Call {
+                r.calls().push(Call {
                     lease: 5,
                     ..call(Method::Revoke, 11_000, 11_001, Ending::Failed)
                 });
             }),
-            (Clean, "the key is another client's", |r| {
-                r.etcd.calls.edit()[0].client = "twin".into()
-            }),
-            (Clean, "the process has two contenders", |r| {
-                r.etcd.calls.push(renewal("", 5, 55_000))
-            }),
+            (Clean, "the key is another client's", |r| r.calls()[0].client = "twin".into()),
+            (Clean, "the process has two contenders", |r| r.calls().push(renewal("", 5, 55_000))),
             (Clean, "the key expires within the timeout", |r| {
-                r.etcd.changes.push(change("l/5", 0, 33_000));
+                r.changes().push(change("l/5", 0, 33_000));
             }),
         ],
     );

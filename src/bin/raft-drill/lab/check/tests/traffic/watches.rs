@@ -1,14 +1,10 @@
 //! The rules for watches.
 
-use crate::lab::check::finding::Rule;
-use crate::lab::check::judge;
 use crate::lab::check::tests::Level::{Clean, Fails, Warns};
 use crate::lab::check::tests::{call, check, history, read, watch};
-use crate::lab::faults::table::Kind;
-use crate::lab::history::History;
-use crate::lab::history::fault::Fault;
-use crate::lab::history::instance::Ms;
-use crate::lab::history::traffic::{Call, Change, Ending, Keys, Method, Watch};
+use crate::lab::check::{Rule, Standard, judge};
+use crate::lab::faults::Kind;
+use crate::lab::history::{Call, Change, Ending, Fault, History, Keys, Method, Ms, Watch};
 use std::time::{Duration, Instant};
 
 fn refused(at: Ms) -> Watch {
@@ -27,66 +23,62 @@ fn lab_reports_a_client_that_does_not_reopen_a_broken_watch() {
         Rule::WatchAbandoned,
         Fails,
         &[
-            (Fails, "its one retry was refused", |r| r.etcd.watches.push(refused(10_200))),
+            (Fails, "its one retry was refused", |r| r.watches().push(refused(10_200))),
             (Fails, "its one retry broke", |r| {
-                r.etcd.watches.push(watch(10, 9, 10_200, 10_300, Ending::Failed));
+                r.watches().push(watch(10, 9, 10_200, 10_300, Ending::Failed));
             }),
             (Fails, "it retries a compacted revision", |r| {
                 let retry = |s: u64| watch(10, 9, s * 1000, s * 1000 + 1, Ending::Compacted);
-                r.etcd.watches.edit().extend((23..60).map(retry));
+                r.watches().extend((23..60).map(retry));
             }),
-            (Fails, "it read the keys once", |r| r.etcd.calls.push(read(12_000))),
+            (Fails, "it read the keys once", |r| r.calls().push(read(12_000))),
             (Fails, "it reads an old key of the prefix", |r| {
-                r.etcd.watches.edit()[0].keys = Keys::new(b"a", b"b");
+                r.watches()[0].keys = Keys::new(b"a", b"b");
                 let old = |at| Call { reads: vec![Keys::new(b"a0", b"")], ..read(at) };
-                r.etcd.calls.edit().extend([30_000, 59_000].map(old));
+                r.calls().extend([30_000, 59_000].map(old));
             }),
-            (Warns, "another client reads the keys", |r| r.etcd.calls.push(by_other(read(59_000)))),
-            (Warns, "nothing changed", |r| r.etcd.changes.edit().truncate(9)),
-            (Warns, "it wants only deletions", |r| r.etcd.watches.edit()[0].omits_puts = true),
+            (Warns, "another client reads the keys", |r| r.calls().push(by_other(read(59_000)))),
+            (Warns, "nothing changed", |r| r.changes().truncate(9)),
+            (Warns, "it wants only deletions", |r| r.watches()[0].omits_puts = true),
             (Warns, "it waited for one event", |r| {
-                r.etcd.watches.edit()[0] = watch(10, 9, 0, 10_000, Ending::Failed);
+                r.watches()[0] = watch(10, 9, 0, 10_000, Ending::Failed);
             }),
             (Fails, "--change-watched caused no event before the fault", |r| {
-                r.etcd.watches.edit()[0] = watch(10, 9, 0, 10_000, Ending::Failed);
+                r.watches()[0] = watch(10, 9, 0, 10_000, Ending::Failed);
                 r.course.changes_watched = true;
             }),
             (Fails, "its next watch was refused for its token", |r| {
-                r.etcd.watches.edit()[0].ending = Ending::Cancelled;
-                r.etcd.watches.push(watch(10, 9, 10_200, 10_201, Ending::Denied));
+                r.watches()[0].ending = Ending::Cancelled;
+                r.watches().push(watch(10, 9, 10_200, 10_201, Ending::Denied));
             }),
             (Clean, "it logged in again", |r| {
-                r.etcd.watches.push(watch(10, 9, 10_200, 10_201, Ending::Denied));
-                r.etcd.watches.push(watch(10, 59, 10_300, 60_000, Ending::Failed));
+                r.watches().push(watch(10, 9, 10_200, 10_201, Ending::Denied));
+                r.watches().push(watch(10, 59, 10_300, 60_000, Ending::Failed));
             }),
             (Warns, "it gave up at its own timeout", |r| {
-                r.etcd.watches.edit()[0].ending = Ending::Cancelled;
-                r.etcd.watches.edit()[0].ended = 14_000;
+                r.watches()[0].ending = Ending::Cancelled;
+                r.watches()[0].ended = 14_000;
             }),
-            (Clean, "it cancelled the watch", |r| {
-                r.etcd.watches.edit()[0].ending = Ending::Cancelled
-            }),
+            (Clean, "it cancelled the watch", |r| r.watches()[0].ending = Ending::Cancelled),
             (Clean, "it resumed", |r| {
-                r.etcd.watches.push(watch(10, 59, 30_000, 60_000, Ending::Failed));
+                r.watches().push(watch(10, 59, 30_000, 60_000, Ending::Failed));
             }),
             (Clean, "it watches a wider range", |r| {
                 let wider = watch(10, 59, 30_000, 60_000, Ending::Failed);
-                r.etcd.watches.push(Watch { keys: Keys::new(b"a", b"b"), ..wider });
+                r.watches().push(Watch { keys: Keys::new(b"a", b"b"), ..wider });
             }),
-            (Clean, "it polls instead", |r| {
-                r.etcd.calls.edit().extend([0, 20_000, 40_000].map(read))
-            }),
+            (Clean, "it polls instead", |r| r.calls().extend([0, 20_000, 40_000].map(read))),
             (Warns, "it has always read the keys", |r| {
-                r.etcd.calls.edit().extend([3000, 6000, 20_000, 40_000].map(read));
+                r.calls().extend([3000, 6000, 20_000, 40_000].map(read));
             }),
             (Fails, "it reads the keys, and retries with a refused token", |r| {
-                r.etcd.calls.edit().extend([20_000, 59_000].map(read));
+                r.calls().extend([20_000, 59_000].map(read));
                 let retry = |s: u64| watch(10, 9, s * 1000, s * 1000 + 1, Ending::Denied);
-                r.etcd.watches.edit().extend((11..60).map(retry));
+                r.watches().extend((11..60).map(retry));
             }),
             (Clean, "it polls after one refusal", |r| {
-                r.etcd.calls.edit().extend([20_000, 59_000].map(read));
-                r.etcd.watches.push(watch(10, 9, 10_200, 10_201, Ending::Denied));
+                r.calls().extend([20_000, 59_000].map(read));
+                r.watches().push(watch(10, 9, 10_200, 10_201, Ending::Denied));
             }),
             (Clean, "the run ended soon", |r| r.end = 20_000),
             (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
@@ -109,43 +101,36 @@ fn lab_reports_a_client_that_skips_a_change_when_it_resumes_a_watch() {
         Rule::EventsSkipped,
         Fails,
         &[
-            (Fails, "it read too early", |r| r.etcd.calls.push(read(10_500))),
+            (Fails, "it read too early", |r| r.calls().push(read(10_500))),
             (Fails, "it closed the quiet watch itself", |r| {
-                r.etcd.watches.edit()[0].ending = Ending::Cancelled;
+                r.watches()[0].ending = Ending::Cancelled;
             }),
             (Warns, "it closed the busy watch itself", |r| {
-                r.etcd.watches.edit()[0].ending = Ending::Cancelled;
-                r.etcd.watches.edit()[0].ended = 9100;
+                r.watches()[0].ending = Ending::Cancelled;
+                r.watches()[0].ended = 9100;
             }),
-            (Warns, "it returned much later", |r| r.etcd.watches.edit()[1].requested = 30_000),
-            (Warns, "another client read the keys", |r| r.etcd.calls.push(by_other(read(14_000)))),
-            (Clean, "it goes on from another's read", |r| {
-                r.etcd.calls.push(by_other(read(12_000)))
-            }),
+            (Warns, "it returned much later", |r| r.watches()[1].requested = 30_000),
+            (Warns, "another client read the keys", |r| r.calls().push(by_other(read(14_000)))),
+            (Clean, "it goes on from another's read", |r| r.calls().push(by_other(read(12_000)))),
             (Warns, "another client polls the keys", |r| {
-                r.etcd.calls.edit().extend([8000, 12_000].map(read).map(by_other));
+                r.calls().extend([8000, 12_000].map(read).map(by_other));
             }),
             (Clean, "it waited for one event", |r| {
-                r.etcd.watches.edit()[0] = watch(9, 9, 5000, 9010, Ending::Cancelled);
+                r.watches()[0] = watch(9, 9, 5000, 9010, Ending::Cancelled);
             }),
             (Clean, "it resumed without a gap", |r| *r = resumed_at(10)),
-            (Clean, "it read, then watched", |r| r.etcd.calls.push(read(12_000))),
+            (Clean, "it read, then watched", |r| r.calls().push(read(12_000))),
             (Clean, "it only counts the keys, and did so again", |r| {
-                r.etcd
-                    .calls
-                    .edit()
-                    .extend([0, 12_000].map(|at| Call { is_count: true, ..read(at) }));
+                r.calls().extend([0, 12_000].map(|at| Call { is_count: true, ..read(at) }));
             }),
             (Fails, "it has the values, and only counted them again", |r| {
-                r.etcd.calls.edit().extend([read(0), Call { is_count: true, ..read(12_000) }]);
+                r.calls().extend([read(0), Call { is_count: true, ..read(12_000) }]);
             }),
-            (Clean, "it watched, then read", |r| r.etcd.calls.push(read(14_000))),
+            (Clean, "it watched, then read", |r| r.calls().push(read(14_000))),
             (Clean, "only other keys changed", |r| {
-                r.etcd.changes.edit().retain(|change| !(10..13).contains(&change.revision));
+                r.changes().retain(|change| !(10..13).contains(&change.revision));
             }),
-            (Clean, "it never saw the confirmation", |r| {
-                r.etcd.watches.edit()[0].created = Some(9990)
-            }),
+            (Clean, "it never saw the confirmation", |r| r.watches()[0].created = Some(9990)),
             (Clean, "the second watch is a new command's", |r| r.course.restarts = vec![11_000]),
         ],
     );
@@ -162,12 +147,12 @@ fn lab_warns_about_a_client_that_keeps_reopening_a_watch_without_a_start_revisio
         Rule::EventsSkipped,
         Warns,
         &[
-            (Clean, "it waited for an event a few times", |r| r.etcd.watches.edit().truncate(4)),
+            (Clean, "it waited for an event a few times", |r| r.watches().truncate(4)),
             (Clean, "it reads after each event", |r| {
                 r.etcd.calls = (1..31).map(|s| read(s * 1000 + 20)).collect();
             }),
             (Clean, "no change fell between two watches", |r| {
-                r.etcd.changes.edit().retain(|change| change.revision % 2 == 1);
+                r.changes().retain(|change| change.revision % 2 == 1);
             }),
         ],
     );
@@ -190,30 +175,28 @@ fn lab_reports_a_client_that_leaks_a_watch_after_each_fault() {
         Rule::WatchesPiledUp,
         Fails,
         &[
-            (Warns, "the count rose twice", |r| r.etcd.watches.edit().truncate(3)),
-            (Clean, "a second part started late", |r| r.etcd.watches.edit().truncate(2)),
+            (Warns, "the count rose twice", |r| r.watches().truncate(3)),
+            (Clean, "a second part started late", |r| r.watches().truncate(2)),
             (Clean, "each watch replaced the last", |r| {
-                for watch in &mut r.etcd.watches.edit()[..3] {
+                for watch in &mut r.watches()[..3] {
                     watch.ended = watch.requested + 10_000;
                 }
             }),
-            (Clean, "the count rose although nothing failed", |r| {
-                drop(r.etcd.calls.edit().remove(1))
-            }),
+            (Clean, "the count rose although nothing failed", |r| drop(r.calls().remove(1))),
             (Fails, "an extra watch came late, during the next fault", |r| {
                 r.faults.push(Fault::sample(Kind::Reset, None, 35_000, 35_100));
-                r.etcd.watches.push(watch(1, 0, 35_500, 60_000, Ending::Failed));
+                r.watches().push(watch(1, 0, 35_500, 60_000, Ending::Failed));
             }),
             (Clean, "an extra watch came two faults after the last failure", |r| {
                 let times = [35_000, 40_000];
                 r.faults.extend(times.map(|at| Fault::sample(Kind::Reset, None, at, at + 100)));
-                r.etcd.watches.push(watch(1, 0, 40_500, 60_000, Ending::Failed));
+                r.watches().push(watch(1, 0, 40_500, 60_000, Ending::Failed));
             }),
             (Clean, "it gains subscribers all the time", |r| {
-                r.etcd.watches.push(watch(1, 0, 58_000, 60_000, Ending::Failed));
+                r.watches().push(watch(1, 0, 58_000, 60_000, Ending::Failed));
             }),
             (Clean, "each watch is another process's", |r| {
-                for watch in r.etcd.watches.edit() {
+                for watch in r.watches() {
                     watch.client = watch.requested.to_string().into();
                 }
             }),
@@ -230,12 +213,12 @@ fn lab_warns_when_a_resumed_watch_repeats_events_that_the_client_already_receive
         &[
             (Clean, "it resumed without a gap", |r| *r = resumed_at(10)),
             (Clean, "it watches from the revision of a new read", |r| {
-                r.etcd.calls.push(Call { revision: 1, ..read(11_000) });
+                r.calls().push(Call { revision: 1, ..read(11_000) });
             }),
             (Clean, "the reset may have dropped the event", |r| *r = resumed_at(9)),
             (Clean, "a parallel watch was further behind", |r| {
-                r.etcd.watches.edit()[1] = watch(5, 59, 12_000, 60_000, Ending::Failed);
-                r.etcd.watches.push(watch(1, 4, 0, 10_000, Ending::Failed));
+                r.watches()[1] = watch(5, 59, 12_000, 60_000, Ending::Failed);
+                r.watches().push(watch(1, 4, 0, 10_000, Ending::Failed));
             }),
         ],
     );
@@ -245,7 +228,7 @@ fn lab_warns_when_a_resumed_watch_repeats_events_that_the_client_already_receive
 fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
     fn silence(history: &mut History) {
         history.faults[0].kind = Kind::Silent;
-        history.etcd.watches.edit()[0].connection = Some(7);
+        history.watches()[0].connection = Some(7);
     }
     let watches = || vec![watch(1, 9, 0, 60_000, Ending::Failed)];
     check(
@@ -254,28 +237,25 @@ fn lab_reports_a_client_that_keeps_its_watch_on_a_partitioned_member() {
         Fails,
         &[
             (Fails, "the events came after the fault", |r| {
-                r.etcd.watches.edit()[0]
-                    .delivered
-                    .edit()
-                    .extend((10..23).map(|revision| (revision, 23_000)));
+                r.watches()[0].delivered.edit().extend((10..23).map(|revision| (revision, 23_000)));
             }),
             (Fails, "it retries at the same member", |r| {
-                r.etcd.watches.edit()[0].ended = 11_000;
-                r.etcd.watches.edit().extend((12..23).map(|s| refused(s * 1000)));
+                r.watches()[0].ended = 11_000;
+                r.watches().extend((12..23).map(|s| refused(s * 1000)));
             }),
-            (Warns, "nothing changed", |r| r.etcd.changes.edit().truncate(9)),
+            (Warns, "nothing changed", |r| r.changes().truncate(9)),
             (Warns, "its connection is silent", silence),
             (Clean, "it pings the silent member", |r| {
                 silence(r);
                 r.etcd.pings.insert((7, 20_000));
             }),
-            (Clean, "its member was not cut off", |r| r.etcd.watches.edit()[0].member = 1),
+            (Clean, "its member was not cut off", |r| r.watches()[0].member = 1),
             (Clean, "it left in time", |r| {
-                r.etcd.watches.edit()[0] = watch(1, 9, 0, 20_500, Ending::Cancelled);
+                r.watches()[0] = watch(1, 9, 0, 20_500, Ending::Cancelled);
             }),
-            (Clean, "it polls too", |r| r.etcd.calls.push(read(20_000))),
+            (Clean, "it polls too", |r| r.calls().push(read(20_000))),
             (Clean, "it watches at another member too", |r| {
-                r.etcd.watches.push(Watch { member: 1, ..watch(1, 59, 0, 60_000, Ending::Failed) });
+                r.watches().push(Watch { member: 1, ..watch(1, 59, 0, 60_000, Ending::Failed) });
             }),
         ],
     );
@@ -309,7 +289,7 @@ fn lab_analyses_ten_thousand_recorded_watches_within_seconds() {
         }
     }
     let began = Instant::now();
-    let judgement = judge(&history, 11_000);
+    let judgement = judge(&history, &Standard::default());
     assert_eq!((judgement.findings.len(), judgement.tally.watches_broken), (10_000, 20_000));
     assert!(began.elapsed() < Duration::from_mins(1));
 }
