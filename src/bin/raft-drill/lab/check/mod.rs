@@ -18,6 +18,7 @@ mod verdict;
 pub mod warm_up;
 mod wording;
 
+use crate::lab::check::audit::Limits;
 use crate::lab::check::probes::{Downtime, Failover, Inquiry, Takeover, Turn};
 use crate::lab::check::tally::Tally;
 use crate::lab::etcd::rules::leased_keys::LeasedKeys;
@@ -65,7 +66,9 @@ pub fn judge(history: &History, standard: &Standard) -> Judgement {
     let leased_keys = LeasedKeys::new(&case);
     Inquiry::new(&case, &leased_keys).judge(&mut judgement);
     judgement.audit = probes::audit(history, standard.limit);
-    judgement.findings.extend(judgement.audit.findings(history, standard));
+    judgement
+        .findings
+        .extend(judgement.audit.findings(history, Limits::of(history, standard.limit)));
     judgement.findings.extend(standard.excesses(history, &judgement));
     judgement.tally.has_audit = judgement.audit.checked_until.is_some();
     case.judge_calls(&mut judgement);

@@ -1,6 +1,5 @@
 //! What a run must have proved to pass, and the sentence that says what it has proved.
 
-use super::audit::Spell;
 use super::probes::{Failover, Lack, Turn};
 use super::{Audit, Judgement, seconds, thousands};
 use crate::lab::faults::Kind;
@@ -8,7 +7,9 @@ use crate::lab::history::{Cue, Fault, History, InstanceId, Ms};
 use std::collections::BTreeSet;
 
 const NO_LEADER_FAULT: &str = "no failover was tested, because no fault deposed the leader: add \
-                               kill-instance to --scenario";
+                               kill-instance:leader to --scenario";
+const ONLY_PAIRS: &str = "no failover was tested, because the two faults of a `successor` count \
+                          as none: add kill-instance:leader to --scenario";
 
 pub fn tested(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
     failovers.iter().filter(|failover| failover.lack.is_none())
@@ -31,7 +32,8 @@ pub fn unproved_failover(history: &History, judgement: &Judgement) -> Option<Str
     if history.needs_failover() && turns.is_empty() && tested(failovers).next().is_none() {
         let first = failovers.first().and_then(|failover| lack(history, failover));
         let why = first.map(|why| format!("no failover was tested: {why}"));
-        return Some(why.unwrap_or_else(|| NO_LEADER_FAULT.to_owned()));
+        let has_pair = history.faults.iter().any(Fault::is_paired);
+        return why.or_else(|| Some(if has_pair { ONLY_PAIRS } else { NO_LEADER_FAULT }.into()));
     }
     let is_doubtful = |failover: &&Failover| match (failover.lack, &history.faults[failover.fault])
     {
@@ -46,14 +48,15 @@ pub fn unproved_failover(history: &History, judgement: &Judgement) -> Option<Str
 pub fn page(audit: &Audit) -> Option<String> {
     Some(format!(
         "--read lists only {} numbers, however many are acknowledged, so its list is a page or \
-         is cut short: let --read print all stored numbers",
+         is cut short: let --read print all stored numbers. If the list is only a copy that \
+         is renewed rarely, give a --max-staleness-s above that time",
         thousands(audit.page?)
     ))
 }
 
 /// Whether the reads have decided about all writes that a fault may have harmed.
 pub fn is_checked(history: &History, audit: &Audit) -> bool {
-    let healed = history.faults.iter().map(|fault| fault.to).max().unwrap_or_default();
+    let healed = history.faults.iter().map(|fault| fault.to).max().unwrap_or(Ms::MAX);
     audit.checked_until >= Some(healed.min(history.end))
 }
 
@@ -103,9 +106,12 @@ pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
     let of_doubled = doubled.map_or_default(|count| format!(", {} doubled", thousands(count)));
     let of_writes =
         format!("{}, {of_lost}{of_doubled}", counted(audit.acknowledged, "acknowledged write"));
-    let of_staleness = audit.staleness.longest.as_ref().map(|Spell { time, .. }| {
-        let (reads, time) = (counted(audit.staleness.reads, "stale read"), time.end - time.start);
-        format!("{reads}, staleness up to {}", seconds(time))
+    let of_staleness = audit.staleness.longest.map(|time| {
+        format!(
+            "{}, staleness up to {}",
+            counted(audit.staleness.reads, "stale read"),
+            seconds(time)
+        )
     });
     let parts =
         [of_failovers, of_turns, history.course.asks_write.then_some(of_writes), of_staleness];

@@ -13,7 +13,6 @@ pub struct Standard {
     pub is_strict: bool,
     pub takeover_max: Option<Ms>,
     pub downtime_max: Option<Ms>,
-    pub staleness_max: Option<Ms>,
 }
 
 impl Standard {
@@ -23,14 +22,7 @@ impl Standard {
     /// client whose own timeout is equally long still passes.
     pub fn with_recovery_timeout(seconds: u64) -> Self {
         let (limit, tolerated) = (seconds * 1000 + 1000, Vec::new());
-        Self {
-            limit,
-            tolerated,
-            is_strict: false,
-            takeover_max: None,
-            downtime_max: None,
-            staleness_max: None,
-        }
+        Self { limit, tolerated, is_strict: false, takeover_max: None, downtime_max: None }
     }
 
     /// `slow-takeover` and `long-downtime`: a figure exceeds the user's limit. Only the time in

@@ -97,6 +97,8 @@ pub struct Course {
     pub asks_leads: bool,
     pub asks_write: bool,
     pub asks_read: bool,
+    /// The value of `--max-staleness-s`.
+    pub staleness_max: Option<Ms>,
     /// Whether `--change-watched` is set. The lab then changes watched keys from the first fault
     /// on.
     pub changes_watched: bool,

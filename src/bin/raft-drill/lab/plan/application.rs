@@ -46,7 +46,7 @@ pub struct ApplicationArgs {
     /// longer; with 0, any stale read fails [default: the recovery timeout, between the faults]
     #[arg(long = "max-staleness-s", value_name = "SECONDS", value_parser = milliseconds)]
     #[arg(requires = "read")]
-    staleness_max: Option<Ms>,
+    pub staleness_max: Option<Ms>,
     /// How long each fault of an instance lasts if no leader is known [default: 30, and 10 in the
     /// scenario quick]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3000))]
@@ -73,7 +73,6 @@ impl ApplicationArgs {
             is_strict,
             takeover_max: self.takeover_max,
             downtime_max: self.downtime_max,
-            staleness_max: self.staleness_max,
             ..Standard::with_recovery_timeout(self.recovery_timeout_s)
         }
     }

@@ -130,6 +130,7 @@ impl Plan {
             asks_leads: application.leads.is_some(),
             asks_write: application.write.is_some(),
             asks_read: application.read.is_some(),
+            staleness_max: application.staleness_max,
             expects_calls: self.expects_calls,
             changes_watched: self.changes_watched,
             ..Course::default()

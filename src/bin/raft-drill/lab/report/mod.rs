@@ -146,13 +146,12 @@ impl<'r> Report<'r> {
             self.verdict;
         let is_checked = proof::is_checked(self.history, audit);
         let checked = |count: usize| (is_checked || count > 0).then_some(count);
-        let stale = audit.staleness.longest.as_ref().map(|spell| spell.time.end - spell.time.start);
         let writes = self.history.course.asks_write.then(|| {
             json!({
                 "acknowledged": audit.acknowledged, "lost": checked(audit.lost.len()),
                 "doubled": checked(audit.doubled.len()),
                 "stale_reads": checked(audit.staleness.reads),
-                "staleness_ms": stale.or(is_checked.then_some(0)),
+                "staleness_ms": audit.staleness.longest.or(is_checked.then_some(0)),
             })
         });
         let verdict = json!({

@@ -82,8 +82,10 @@ fn command(words: &[String], scenario: &str) -> String {
 
 /// A scenario with the faults up to the one with this `id`.
 fn until(history: &History, id: usize) -> String {
-    let faults =
-        history.faults[..=id].iter().filter(|fault| fault.cue != Cue::Opening || fault.id == id);
+    let is_played = |it: &&Fault| it.id <= id || it.id == id + 1 && it.cue == Cue::Successor;
+    let opens =
+        |it: &Fault| history.faults.get(it.id + 1).is_some_and(|it| it.cue == Cue::Successor);
+    let faults = history.faults.iter().filter(is_played).filter(|fault| !opens(fault));
     faults.map(unaimed).collect::<Vec<_>>().join(",")
 }
 

@@ -105,7 +105,9 @@ impl Player<'_> {
         let learn = move |history: &History| {
             let shares_writes = known.is_some_and(|it| it.shares_writes) || history.is_shared();
             let traits = Traits { calls_cluster: !history.stands_alone(), shares_writes };
-            probes::audit(history, limit).page.is_none().then_some(traits)
+            // Only a round length is surely a page. A cache may still move on.
+            let page = probes::audit(history, limit).page;
+            page.is_none_or(|length| !length.is_multiple_of(10)).then_some(traits)
         };
         self.testbed.stage.review(learn).await.ok_or(Ending::CutShort)
     }
@@ -249,7 +251,7 @@ impl Player<'_> {
     fn announce(&self, fault: &Fault) {
         let history = self.testbed.stage.history();
         let (number, planned, title) = (fault.id + 1, history.course.planned, fault.title());
-        let service = history.service_of(fault).map_or_default(|name| format!("for {name}, "));
+        let service = history.service_of(fault).map_or_default(|name| format!("service {name}, "));
         if !self.is_quiet {
             output::progress(&format!("fault {number} of {planned}: {service}{title}"));
         }

@@ -1,7 +1,8 @@
 //! Words what an audit has found.
 
+use super::view::Limits;
 use super::{Harm, Spell};
-use crate::lab::check::{Audit, Finding, Rule, Standard, seconds, thousands};
+use crate::lab::check::{Audit, Finding, Rule, seconds, thousands};
 use crate::lab::history::{History, InstanceId, fault_at};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ const NEVER_LISTED: &str = "The application acknowledged writes before it had st
      Acknowledge a write only once every possible successor can read it.";
 
 impl Audit {
-    pub fn findings(&self, history: &History, standard: &Standard) -> Vec<Finding> {
+    pub fn findings(&self, history: &History, limits: Limits) -> Vec<Finding> {
         let [all, lost, doubled, vanished] =
             [self.acknowledged, self.lost.len(), self.doubled.len(), self.vanished.len()]
                 .map(thousands);
@@ -30,10 +31,11 @@ impl Audit {
             of_harms(history, Rule::WriteDoubled, &self.doubled, of_doubled),
             vanished.map(|it| Finding { doubt: Some("the writes were never acknowledged"), ..it }),
             self.of_differences(history),
-            self.of_staleness(history, standard),
+            self.of_staleness(history, limits),
         ];
         let unreadable = self.unreadable.iter().map(|(spell, why)| {
-            let what = format!("For {}, the instance served, but --read {why}.", length(spell));
+            let what =
+                format!("For {}, the instance served, but --read {why}.", seconds(spell.length()));
             let doubt = Some("the lab cannot tell what the instance had");
             Finding { doubt, ..of_spell(history, Rule::ReadFailed, spell, what) }
         });
@@ -59,28 +61,20 @@ impl Audit {
 
     /// `stale-read`: an instance that serves lacks acknowledged numbers, either for longer than the
     /// recovery timeout while it could catch up, or for longer than the user allows at any time.
-    fn of_staleness(&self, history: &History, standard: &Standard) -> Option<Finding> {
-        let overdue = self.staleness.gravest.as_ref().filter(|it| it.counted > standard.limit);
-        let (spell, limit) = if let Some(spell) = overdue {
-            (spell, "That is beyond the recovery timeout.".to_owned())
-        } else {
-            let (spell, max) = self.staleness.longest.as_ref().zip(standard.staleness_max)?;
-            let limit = format!("--max-staleness-s allows {} s.", max as f64 / 1000.0);
-            (max == 0 || spell.time.end - spell.time.start > max).then_some((spell, limit))?
+    fn of_staleness(&self, history: &History, limits: Limits) -> Option<Finding> {
+        let spell = self.staleness.excess.as_ref()?;
+        let limit = match limits.staleness.filter(|_| limits.is_too_stale(spell)) {
+            Some(max) => format!("--max-staleness-s allows {} s", max as f64 / 1000.0),
+            None => "Only a higher --max-staleness-s allows more than the recovery timeout".into(),
         };
         let what = format!(
             "For {}, the instance served, but --read lacked numbers that were acknowledged before \
-             it began: at last {}. {limit} Stale reads in all: {}.",
-            length(spell),
-            thousands(spell.lacks),
-            thousands(self.staleness.reads)
+             the read began; the last such read lacked {} of them. {limit}.",
+            seconds(spell.length()),
+            thousands(spell.lacks)
         );
         Some(of_spell(history, Rule::StaleRead, spell, what))
     }
-}
-
-fn length(spell: &Spell) -> String {
-    seconds(spell.time.end - spell.time.start)
 }
 
 fn of_spell(history: &History, rule: Rule, spell: &Spell, what: String) -> Finding {

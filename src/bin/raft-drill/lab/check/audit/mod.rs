@@ -11,7 +11,7 @@ use crate::lab::history::{Entry, Fault, History, InstanceId, Ms, Read, Times, fa
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-pub use view::{Duty, Spell, Staleness};
+pub use view::{Duty, Limits, Spell, Staleness};
 use view::{Numbers, Slot, View};
 
 /// A thawed leader may still acknowledge writes for this long after its fault.
@@ -60,8 +60,6 @@ pub struct Audit {
     /// Each write that was acknowledged before this time is either listed by all instances that
     /// serve, or judged. `None` if no instance serves and can be read.
     pub checked_until: Option<Ms>,
-    /// Whether an instance is still gaining numbers that it has lacked for too long.
-    pub is_catching_up: bool,
 }
 
 /// The views of all instances, at the time of the latest read that counts.
@@ -69,12 +67,16 @@ struct Views<'v> {
     history: &'v History,
     numbers: &'v Numbers<'v>,
     all: Vec<View<'v>>,
+    /// The time to recover.
     limit: Ms,
+    /// A number is gone once it has been missing for this long. A store that has proved to lag
+    /// beyond the `limit` gets more time, because its writes are late and not lost.
+    patience: Ms,
 }
 
 impl Audit {
-    /// `duties` has one entry for each instance, and `limit` is the recovery timeout.
-    pub fn new(history: &History, duties: &[Duty], limit: Ms) -> Self {
+    /// `duties` has one entry for each instance.
+    pub fn new(history: &History, duties: &[Duty], limits: Limits) -> Self {
         let (ledger, all) = (&history.ledger, history.ledger.acknowledged(0));
         if !history.course.asks_read {
             return Self { acknowledged: all.count(), ..Self::default() };
@@ -82,21 +84,23 @@ impl Audit {
         let numbers = &Numbers::new(ledger);
         let replay = |ignored: &BTreeSet<usize>| {
             let view =
-                |(id, _)| View::new(id, &duties[InstanceId::index(id)], numbers, ignored, limit);
-            Views { history, numbers, all: history.numbered().map(view).collect(), limit }
+                |(id, _)| View::new(id, &duties[InstanceId::index(id)], numbers, ignored, limits);
+            let (all, limit): (Vec<_>, _) =
+                (history.numbered().map(view).collect(), limits.recovery);
+            let lag = all.iter().map(|view| view.lag).filter(|lag| *lag > limit).max();
+            Views { history, numbers, all, limit, patience: limit + lag.unwrap_or_default() }
         };
         let views = replay(&BTreeSet::new());
         let (mut audit, gone) = views.audit();
         let is_covered = |entry: &&Entry| {
             audit
                 .checked_until
-                .is_none_or(|at| entry.ended < at && entry.number >= ledger.first_number)
+                .is_none_or(|at| at == 0 || entry.ended < at && entry.number >= ledger.first_number)
         };
         audit.acknowledged = all.filter(is_covered).count().max(audit.lost.len());
         if audit.page.is_none() {
             for view in if gone.is_empty() { views.all } else { replay(&gone).all } {
-                let Staleness { reads, longest, gravest } = view.staleness;
-                audit.staleness.add(reads, longest.into_iter().chain(gravest));
+                audit.staleness.add(view.staleness);
             }
         }
         audit
@@ -104,19 +108,16 @@ impl Audit {
 
     /// Whether further reads could change the result for the writes before `cutoff`.
     pub fn is_pending(&self, cutoff: Ms) -> bool {
-        self.is_catching_up || self.checked_until.is_some_and(|checked| checked < cutoff)
+        self.checked_until.is_some_and(|checked| checked < cutoff)
     }
 }
 
 impl Views<'_> {
     /// The audit without its staleness, and the indexes of the lost and the differing numbers.
     fn audit(&self) -> (Audit, BTreeSet<usize>) {
-        let unreadable = self.all.iter().filter_map(|view| view.unreadable.as_ref());
-        let unreadable = unreadable.filter(|(spell, _)| spell.counted > self.limit);
-        let mut audit = Audit {
-            unreadable: unreadable.map(|(spell, why)| (spell.clone(), (*why).to_owned())).collect(),
-            ..Audit::default()
-        };
+        let unreadable = |view: &View| Some((view.unreadable.clone()?, view.refusal.to_owned()));
+        let unreadable = self.all.iter().filter_map(unreadable).collect();
+        let mut audit = Audit { unreadable, ..Audit::default() };
         let latest = self.all.iter().filter_map(|view| Some(view.term.as_ref()?.end)).max();
         let witnesses: Vec<&View> = self.readable_at(latest.unwrap_or_default()).collect();
         audit.page = self.page(&witnesses);
@@ -124,8 +125,6 @@ impl Views<'_> {
         if audit.page.is_some() {
             return (audit, BTreeSet::new());
         }
-        let is_recent = |at: Ms| Some(at + self.limit) > latest;
-        audit.is_catching_up = witnesses.iter().any(|view| view.caught_up.is_some_and(is_recent));
         audit.checked_until = self.readable_at(self.history.end).map(|it| self.checked(it)).min();
 
         let mut lost = self.lost_under_former_leaders(&witnesses);
@@ -138,6 +137,8 @@ impl Views<'_> {
             for (index, since) in self.overdue(view) {
                 if witnesses.iter().any(|other| matches!(other.slots[index], Slot::Listed(_))) {
                     difference.lacks += 1;
+                    let since =
+                        if let Slot::Missing(first) = view.slots[index] { first } else { since };
                     difference.since = Some(since.min(difference.since.unwrap_or(since)));
                 } else if self.entry(index).is_acknowledged {
                     lost.insert(index, self.sighting(index));
@@ -176,7 +177,7 @@ impl Views<'_> {
     /// The numbers that the instance has lacked for longer than the recovery timeout, and since
     /// when. A number without an acknowledgement is due once another instance has listed it.
     fn overdue(&self, view: &View) -> impl Iterator<Item = (usize, Ms)> {
-        let before = view.overdue_before(&view.duty.clock, self.limit);
+        let before = view.overdue_before(&view.duty.clock, self.patience);
         let since = move |index: usize| match view.slots[index] {
             Slot::Listed(_) => None,
             Slot::Missing(_) => view.lacks_since(index),
@@ -200,7 +201,7 @@ impl Views<'_> {
         for view in self.all.iter().filter(|view| witnesses.iter().all(|it| it.id != view.id)) {
             let others = self.all.iter().filter(|other| other.id != view.id);
             let alone = view.duty.clock.without(&Times::union(others.map(|it| &it.duty.serving)));
-            let before = view.overdue_before(&alone, self.limit);
+            let before = view.overdue_before(&alone, self.patience);
             for index in view.lacking() {
                 if let Some(since) = view.lacks_since(index).filter(|since| Some(*since) <= before)
                 {
@@ -213,7 +214,7 @@ impl Views<'_> {
 
     /// The time of the oldest acknowledgement about which the instance has not decided yet.
     fn checked(&self, view: &View) -> Ms {
-        let before = view.overdue_before(&view.duty.clock, self.limit);
+        let before = view.overdue_before(&view.duty.clock, self.patience);
         let open = view.lacking().filter(|index| view.lacks_since(*index) > before);
         let read = view.term.as_ref().map_or(0, |term| term.end);
         open.map(|index| self.entry(index).ended).fold(read, Ms::min)
@@ -224,12 +225,19 @@ impl Views<'_> {
         let (history, entry) = (self.history, *self.entry(index));
         let next = |time: Range<Ms>| history.faults.iter().find(|it| time.contains(&it.from));
         let fault = if let Some(alive) = alive {
-            let reads = history.ledger.reads.after(|read| read.ended <= alive);
-            let mut later = reads.filter(|read| read.began > alive && read.result.is_ok());
-            let serves =
-                |read: &&Read| self.all[read.instance.index()].duty.serving.contains(read.began);
-            next(alive..later.find(serves).map_or(alive, |read| read.ended))
-                .or(fault_at(history, alive))
+            // While the last instance to list the number serves, only its own reads show a loss.
+            let last = self.all.iter().max_by_key(|view| view.sightings[index]).expect("it listed");
+            let until = last.duty.serving.spans().find(|term| term.contains(&alive));
+            let shows_loss = |read: &&Read| {
+                let is_after = until.as_ref().is_none_or(|term| read.began > term.end);
+                let serves = self.all[read.instance.index()].duty.serving.contains(read.began);
+                read.began > alive
+                    && read.result.is_ok()
+                    && serves
+                    && (is_after || read.instance == last.id)
+            };
+            let gone = history.ledger.reads.after(|read| read.ended <= alive).find(shows_loss);
+            next(alive..gone.map_or(alive, |read| read.ended)).or(fault_at(history, alive))
         } else {
             let current = fault_at(history, entry.ended);
             let touches = |fault: &&Fault| {
@@ -273,7 +281,7 @@ impl Views<'_> {
             let is_full = length == longest && missing > Some(newest);
             let slides = missing.is_some() && newest > view.length_since + NEAR;
             view.length == length
-                && Some(view.length_since) <= view.overdue_before(&view.duty.clock, self.limit)
+                && Some(view.length_since) <= view.overdue_before(&view.duty.clock, self.patience)
                 && (is_full && (!is_stopped || length.is_multiple_of(ROUND)) || slides)
         };
         witnesses.iter().all(is_paged).then_some(length)

@@ -1,6 +1,7 @@
 //! Replays the reads of one instance, and follows which numbers the instance has.
 
-use crate::lab::history::{Entry, InstanceId, Ledger, Ms, Number, Read, Times};
+use crate::lab::history::{Entry, History, InstanceId, Ledger, Ms, Number, Read, Times};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -59,24 +60,54 @@ pub struct Spell {
     pub lacks: usize,
 }
 
+impl Spell {
+    pub fn length(&self) -> Ms {
+        self.time.end - self.time.start
+    }
+
+    /// Keeps in `first` the spell that began first, as far as it has lasted.
+    fn replace_if_first(self, first: &mut Option<Self>) {
+        let order = |spell: &Self| (spell.time.start, Reverse(spell.time.end));
+        *first = first.take().into_iter().chain([self]).min_by_key(order);
+    }
+}
+
+/// How long an instance that serves may lack an acknowledged number.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    /// The time to catch up, which counts only while the instance can do so.
+    pub recovery: Ms,
+    /// The user's limit, for which all time counts. With 0, no read may be stale.
+    pub staleness: Option<Ms>,
+}
+
+impl Limits {
+    /// A user who allows more staleness than the recovery timeout `limit` allows a slower recovery.
+    pub fn of(history: &History, limit: Ms) -> Self {
+        let staleness = history.course.staleness_max;
+        Self { recovery: limit.max(staleness.unwrap_or_default()), staleness }
+    }
+
+    pub fn is_too_stale(self, spell: &Spell) -> bool {
+        self.staleness.is_some_and(|max| max == 0 || spell.length() > max)
+    }
+}
+
 #[derive(Default)]
 pub struct Staleness {
     /// How many reads lacked a number that was acknowledged before they began.
     pub reads: usize,
-    pub longest: Option<Spell>,
-    /// The spell with the most counted time.
-    pub gravest: Option<Spell>,
+    pub longest: Option<Ms>,
+    /// The first spell beyond a limit.
+    pub excess: Option<Spell>,
 }
 
 impl Staleness {
-    pub fn add(&mut self, reads: usize, spells: impl IntoIterator<Item = Spell>) {
-        self.reads += reads;
-        let length = |spell: &Spell| spell.time.end - spell.time.start;
-        for spell in spells {
-            if self.gravest.as_ref().is_none_or(|known| known.counted < spell.counted) {
-                self.gravest = Some(spell.clone());
-            }
-            self.longest = self.longest.take().into_iter().chain([spell]).max_by_key(length);
+    pub fn add(&mut self, other: Self) {
+        self.reads += other.reads;
+        self.longest = self.longest.max(other.longest);
+        if let Some(spell) = other.excess {
+            spell.replace_if_first(&mut self.excess);
         }
     }
 }
@@ -84,6 +115,7 @@ impl Staleness {
 pub struct View<'v> {
     pub id: InstanceId,
     pub duty: &'v Duty,
+    limits: Limits,
     /// The state of each number in the latest list, by the number's index.
     pub slots: Vec<Slot>,
     missing: BTreeSet<(Ms, usize)>,
@@ -98,27 +130,29 @@ pub struct View<'v> {
     pub staleness: Staleness,
     /// The failures of all reads since the latest success, while the instance served.
     pub failing: Option<Spell>,
-    /// The gravest such failures, and their last words.
-    pub unreadable: Option<(Spell, &'v str)>,
+    /// The first such failures that outlasted the time to recover, and the latest words.
+    pub unreadable: Option<Spell>,
+    pub refusal: &'v str,
     pub length: usize,
     pub length_since: Ms,
-    /// When the instance last gained a number that it had lacked for longer than the `limit`.
-    pub caught_up: Option<Ms>,
+    /// The longest time after which the instance has gained a number that it lacked.
+    pub lag: Ms,
 }
 
 impl<'v> View<'v> {
-    /// The numbers at the `ignored` indexes are never missing. `limit` is the recovery timeout.
+    /// The numbers at the `ignored` indexes are never missing.
     pub fn new(
         id: InstanceId,
         duty: &'v Duty,
         numbers: &Numbers<'v>,
         ignored: &BTreeSet<usize>,
-        limit: Ms,
+        limits: Limits,
     ) -> Self {
         let count = numbers.entries.len();
         let mut view = Self {
             id,
             duty,
+            limits,
             slots: vec![Slot::Absent; count],
             missing: BTreeSet::new(),
             term: None,
@@ -128,9 +162,10 @@ impl<'v> View<'v> {
             staleness: Staleness::default(),
             failing: None,
             unreadable: None,
+            refusal: "",
             length: 0,
             length_since: 0,
-            caught_up: None,
+            lag: 0,
         };
         let is_owed =
             |index: usize, entry: &Entry| entry.is_acknowledged && !ignored.contains(&index);
@@ -148,13 +183,13 @@ impl<'v> View<'v> {
                 }
                 Err(_) => continue,
             };
-            let overdue = view.overdue_before(&duty.clock, limit);
-            for (index, _) in listing.added.iter().filter_map(|number| numbers.find(*number)) {
-                if view.lacks_since(index).is_some_and(|since| Some(since) <= overdue) {
-                    view.caught_up = Some(read.began);
-                }
-                view.set(index, Slot::Listed(read.began));
+            let added = || listing.added.iter().filter_map(|number| numbers.find(*number));
+            let oldest = added().filter_map(|(index, _)| view.lacks_since(index)).min();
+            if let Some((since, term)) = oldest.zip(view.term.as_ref().filter(|_| view.is_in_term))
+            {
+                view.lag = view.lag.max(duty.clock.during(since..term.end));
             }
+            added().for_each(|(index, _)| view.set(index, Slot::Listed(read.began)));
             for (index, entry) in listing.removed.iter().filter_map(|it| numbers.find(*it)) {
                 view.note_sighting(index);
                 view.dropped.extend(view.is_in_term.then_some(index));
@@ -203,8 +238,9 @@ impl<'v> View<'v> {
     fn fail(&mut self, read: &Read, wording: &'v str) {
         let since = self.failing.as_ref().map_or(read.began, |spell| spell.time.start);
         let spell = self.spell(since..read.ended);
-        if self.unreadable.as_ref().is_none_or(|(known, _)| known.counted <= spell.counted) {
-            self.unreadable = Some((spell.clone(), wording));
+        if spell.counted > self.limits.recovery {
+            spell.clone().replace_if_first(&mut self.unreadable);
+            self.refusal = wording;
         }
         self.failing = Some(spell);
     }
@@ -214,7 +250,11 @@ impl<'v> View<'v> {
         let start = self.term.as_ref().filter(|_| self.is_in_term).map_or(at, |term| term.start);
         (self.term, self.is_in_term) = (Some(start..at), true);
         if let Some((since, _)) = self.missing.first() {
-            self.staleness.add(1, [self.spell(start.max(*since)..at)]);
+            let spell = self.spell(start.max(*since)..at);
+            let is_excess =
+                spell.counted > self.limits.recovery || self.limits.is_too_stale(&spell);
+            let longest = Some(spell.length());
+            self.staleness.add(Staleness { reads: 1, longest, excess: is_excess.then_some(spell) });
         }
     }
 

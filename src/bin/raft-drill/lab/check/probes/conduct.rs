@@ -1,7 +1,7 @@
 //! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
 
 use crate::lab::check::Audit;
-use crate::lab::check::audit::Duty;
+use crate::lab::check::audit::{Duty, Limits};
 use crate::lab::faults::{Action, Kind};
 use crate::lab::history::{
     Answer, Fault, History, Instance, InstanceId, Life, Ms, Period, Roster, Times,
@@ -140,5 +140,5 @@ pub fn audit(history: &History, limit: Ms) -> Audit {
         Duty { serving, clock: service.without(&faults).without(&starts) }
     };
     let duties: Vec<_> = history.numbered().zip(Conduct::of_all(history, end)).map(duty).collect();
-    Audit::new(history, &duties, limit)
+    Audit::new(history, &duties, Limits::of(history, limit))
 }

@@ -4,7 +4,7 @@ use super::conduct::Conduct;
 use super::{BLIP, Gap, Inquiry, OVERLAP_MAX, Takeover};
 use crate::lab::check::{Finding, Judgement, Rule, seconds};
 use crate::lab::faults::Kind;
-use crate::lab::history::{Fault, InstanceId, Ms, Times, fault_at};
+use crate::lab::history::{Cue, Fault, InstanceId, Ms, Times, fault_at};
 use std::ops::Range;
 
 /// A time in which two instances led.
@@ -184,7 +184,9 @@ impl Inquiry<'_, '_> {
 
     /// The first change of the leader during the `window` of `fault`.
     fn takeover(&self, fault: &Fault, window: &Range<Ms>) -> Option<Takeover> {
-        if !self.case.history.course.asks_leads {
+        if fault.cue == Cue::Opening {
+            return None;
+        } else if !self.case.history.course.asks_leads {
             return self.takeover_of_writes(fault, window);
         }
         let first = self.new_leaderships(window).min();

@@ -70,8 +70,8 @@ impl Gap {
         let [all, counted, allowed] =
             [self.time.end - self.time.start, self.counted, self.allowed].map(seconds);
         format!(
-            "{all}. An instance was able to serve for {counted} of that time, and the lab allows \
-             {allowed}, which grows with --recovery-timeout-s."
+            "{all}. For {counted} of that time, no fault kept all instances from it. The lab \
+             allows {allowed}, which grows with --recovery-timeout-s."
         )
     }
 

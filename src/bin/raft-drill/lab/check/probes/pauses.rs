@@ -7,6 +7,8 @@ use std::ops::Range;
 
 /// The last acknowledgement may precede a fault by this much, although that fault ends them.
 const LEAD: Ms = 1000;
+const NO_FAILOVER: &str = "No instance took a write for as long as the fault lasted, so the others \
+     cannot do without that one. Find in their output what keeps them from taking over.";
 
 /// The time between each acknowledgement and the next, or the end of the run. The pauses that end
 /// before the first fault are left out.
@@ -62,8 +64,14 @@ impl Inquiry<'_, '_> {
                 false => self.rule_for(pause, successor, Rule::NoLeader),
             };
             let what = format!("No write was acknowledged for {}", self.gap(pause).describe());
-            let at = pause.start.max(history.faults[self.cause(pause)].from);
-            Finding::without_call(rule, "the application", at, what)
+            let fault = &history.faults[self.cause(pause)];
+            let is_needed = self.is_shared && fault.instance.is_some() && fault.to <= pause.end;
+            let finding =
+                Finding::without_call(rule, "the application", pause.start.max(fault.from), what);
+            Finding {
+                advice: (is_needed && rule == Rule::NotReady).then_some(NO_FAILOVER),
+                ..finding
+            }
         })
     }
 }

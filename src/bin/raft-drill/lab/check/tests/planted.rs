@@ -1,8 +1,10 @@
 //! Makes random histories of a correct store, and plants one mistake in each. The checker must find
 //! exactly that mistake.
 
+use super::probes::LIMIT;
+use crate::lab::check::Rule;
+use crate::lab::check::audit::Limits;
 use crate::lab::check::probes::audit;
-use crate::lab::check::{Rule, Standard};
 use crate::lab::faults::Kind;
 use crate::lab::history::{
     Entry, Fault, History, Instance, InstanceId, Listing, Ms, Number, Read, Refusal, Roster,
@@ -129,9 +131,9 @@ fn plant(store: &mut Store, mistake: Mistake, fault: usize, victim: Index) -> Nu
 
 fn check(mut store: Store, has_lag: bool, mistake: Mistake, fault: usize, victim: Index) {
     let harm = (plant(&mut store, mistake, fault, victim), Some(fault));
-    let standard = Standard { staleness_max: (!has_lag).then_some(0), ..Standard::default() };
-    let audit = audit(&store.history, standard.limit);
-    let findings = audit.findings(&store.history, &standard);
+    store.history.course.staleness_max = (!has_lag).then_some(0);
+    let audit = audit(&store.history, LIMIT);
+    let findings = audit.findings(&store.history, Limits::of(&store.history, LIMIT));
     let rules: Vec<Rule> = findings.iter().map(|finding| finding.rule).collect();
     let harms = audit.lost.iter().chain(&audit.doubled).map(|it| (it.entry.number, it.fault));
     let expected = match mistake {
@@ -146,7 +148,11 @@ fn check(mut store: Store, has_lag: bool, mistake: Mistake, fault: usize, victim
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn checker_finds_exactly_the_planted_mistake(

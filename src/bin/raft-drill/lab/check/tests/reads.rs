@@ -2,12 +2,15 @@
 
 use super::probes::{END, LIMIT, hit, life};
 use super::writes::{acknowledge, orders};
+use crate::lab::check::finding::Rule;
 use crate::lab::check::probes::{Mark, audit, marks};
 use crate::lab::check::verdict::Outcome::{Failed, Inconclusive, Passed};
 use crate::lab::check::warm_up::wrong_read;
 use crate::lab::check::{Charge, Outcome, Standard, decide, judge, thousands};
 use crate::lab::faults::Kind;
-use crate::lab::history::{Cue, Fault, History, InstanceId, Listing, Ms, Number, Read, Refusal};
+use crate::lab::history::{
+    Cue, Entry, Fault, History, InstanceId, Listing, Ms, Number, Read, Refusal,
+};
 use std::ops::Range;
 
 /// Edits the right list of the instance with this index at this second. An empty list is a failure.
@@ -63,7 +66,9 @@ fn drop_if(holds: bool, list: &mut Vec<Number>, numbers: Range<Number>) {
 
 /// The rules of the findings, with `?` for a warning, and the outcome.
 fn judged(history: &History, staleness_max: Option<Ms>) -> (String, Outcome) {
-    let verdict = decide(history, &Standard { staleness_max, ..Standard::default() });
+    let mut history = history.clone();
+    history.course.staleness_max = staleness_max;
+    let verdict = decide(&history, &Standard::default());
     let name = |it: &Charge| it.finding.rule.name() + if it.fails { "" } else { "?" };
     (verdict.charges.iter().map(name).collect::<Vec<_>>().join(" "), verdict.outcome)
 }
@@ -159,6 +164,12 @@ fn list_that_stops_growing_is_a_page_unless_a_fault_has_stopped_it() {
         ),
         ("a page that is never full", |_, _, l| l.truncate(5000), "", Passed),
         ("nothing since the fault", |_, _, l| l.truncate(97), "write-lost", Failed),
+        (
+            "a cache of 20 s",
+            |_, s, l| l.retain(|it| *it < of(0..s / 20 * 20 + 1).end),
+            "stale-read",
+            Failed,
+        ),
         ("an old copy", |i, _, l| l.truncate([9999, 50][i]), "write-lost", Failed),
     ];
     check(led, rows);
@@ -172,6 +183,11 @@ fn staleness_is_a_figure_and_fails_beyond_the_users_limit() {
     let summary = decide(&history, &Standard::default()).summary.unwrap();
     assert!(summary.ends_with("none lost; 4 stale reads, staleness up to 3.0 s"), "{summary}");
     assert_eq!([3000, 2999].map(|max| judged(&history, Some(max)).1), [Passed, Failed]);
+    let slow = led(|index, second, list| drop_if(index == 1 && second < 32, list, of(0..9)));
+    assert_eq!(
+        [None, Some(14_000), Some(20_000)].map(|max| judged(&slow, max).1),
+        [Failed, Failed, Passed]
+    );
     let once = led(|_, second, list| drop_if(second == 50, list, 1..2));
     assert_eq!([&once, &led(|_, _, _| {})].map(|it| judged(it, Some(0)).1), [Failed, Passed]);
 }
@@ -224,6 +240,22 @@ fn loss_leads_with_the_fault_that_lost_the_most_and_says_how() {
 }
 
 #[test]
+fn harm_of_equal_instances_is_blamed_on_the_fault_that_did_it() {
+    let finding = |store: Store| {
+        let mut history = shared(|_, _, _| {});
+        let is_cut_off = |it: &Entry| it.number % 2 == 1 && (10_000..40_000).contains(&it.ended);
+        history.ledger.entries.edit().retain(|entry| !is_cut_off(entry));
+        history.ledger.reads.edit().clear();
+        read_all(&mut history, store);
+        judge(&history, &Standard::default()).findings.remove(0)
+    };
+    let buffered = finding(|index, second, list| drop_if(index == 1 || second > 9, list, 161..162));
+    assert!(buffered.what.contains("At fault 1,"), "{}", buffered.what);
+    let from_the_start = finding(|index, _, list| drop_if(index == 0, list, 42..43));
+    assert_eq!((from_the_start.rule, from_the_start.at), (Rule::InstancesDiffer, 2000));
+}
+
+#[test]
 fn next_fault_waits_until_the_reads_have_decided() {
     let pending = |store: Store| {
         let mut history = led(store);
@@ -238,6 +270,7 @@ fn next_fault_waits_until_the_reads_have_decided() {
     };
     assert_eq!(pending(|_, _, _| {}), [true, false, false]);
     assert_eq!(pending(|i, _, l| drop_if(i == 1, l, of(8..10))), [true, true, false]);
+    assert_eq!(pending(|_, s, l| drop_if(s > 15, l, of(s.max(5) - 5..999))), [true, true, false]);
 }
 
 #[test]
