@@ -40,6 +40,13 @@ fn relayed_pair() -> (Member, Member, Relay) {
     let mut node1 = Member::start(1, node1, &peers, Store::default());
     let around = [(node(1), relay.addr.to_string()), peers[1].clone()];
     let mut node2 = Member::start(2, node2, &around, Store::default());
+    // A first call may be dialled again before the relay has closed it, which reports a loss.
+    until("both have dialled", || {
+        node1.transport.connected(node(2)) && node2.transport.connected(node(1))
+    });
+    for member in [&mut node1, &mut node2] {
+        while member.next_within(Duration::from_millis(100)).is_some() {}
+    }
     connect_lanes(&mut node1, &mut node2);
     (node1, node2, relay)
 }
@@ -113,6 +120,7 @@ fn undiallable_leader_still_serves_lease_requests() {
 #[test]
 fn peer_is_reported_lost_only_when_its_last_connection_breaks() {
     let (node1, mut node2, relay) = relayed_pair();
+    let earlier = node2.transport.counters().peers_lost;
     relay.cut();
     until("the breakage is noticed", || !node2.transport.connected(node(1)));
     assert_eq!(
@@ -122,5 +130,5 @@ fn peer_is_reported_lost_only_when_its_last_connection_breaks() {
     );
     node1.kill();
     assert_eq!(node2.next(), Delivery::PeerLost(node(1)));
-    assert_eq!(node2.transport.counters().peers_lost, 1);
+    assert_eq!(node2.transport.counters().peers_lost, earlier + 1);
 }
