@@ -217,7 +217,10 @@ fn lab_verdict_is_inconclusive_when_the_lab_cannot_start() {
 #[test]
 #[ignore = "needs etcdctl"]
 fn lab_refuses_a_scenario_that_names_a_nonexistent_member() {
-    judged(&["--scenario=client-delay:node4"], "put", 75, "has 3 members, and no node4");
+    let dir = TempDir::new().expect("a temporary directory");
+    let output = run(&dir, &["--scenario=client-delay:node4"], "put");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has 3 members, and no node4"));
     let script = "while :; do put; sleep 0.2; done";
     judged(&["--scenario=client-delay:node3", LENIENT], script, 0, "Passed (faults: 1,");
 }

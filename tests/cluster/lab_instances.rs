@@ -58,7 +58,7 @@ fn lab_probes_detect_two_application_leaders_and_report_the_downtime() {
     let probes = ["--leads=test -n \"$LAB_INSTANCE\"", "--ready=true"];
     let options = [&["--instances=2", LENIENT][..], &probes].concat();
     let printed = judged(&options, WORK, 1, "FAILED two-leaders: instance 1 and instance 2");
-    assert!(printed.contains("  down  takeover"), "{printed}");
+    assert!(printed.contains("  down") && !printed.contains("  takeover"), "{printed}");
 }
 
 /// Instances that elect a leader by a lock on a file. The leader's number is in the file `leader`.

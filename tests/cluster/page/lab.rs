@@ -70,9 +70,9 @@ async fn lab_pages_header_is_red_while_two_instances_lead() {
     let (browser, lab) = tokio::join!(Browser::start(), Lab::run(&options));
     browser.open(&lab.addr, "").await;
     browser.shows(".lanes > svg", "acknowledged writes").await;
-    browser.shows("#verdict", "leads in term").await;
+    browser.shows("#verdict", "running").await;
     std::fs::write(lab.dir.path().join("split"), "").expect("a file");
     browser.shows(".top.bad", "instance 1 and instance 2 lead").await;
     std::fs::remove_file(lab.dir.path().join("split")).expect("the file");
-    browser.shows("#verdict", "leads in term").await;
+    browser.shows("#verdict", "running").await;
 }

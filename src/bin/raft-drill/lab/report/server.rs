@@ -4,7 +4,7 @@ use super::{Report, secrets};
 use crate::lab::check::{Audit, Standard, decide, probes, warm_up};
 use crate::lab::etcd::load::Load;
 use crate::lab::etcd::rules::processes;
-use crate::lab::faults::{Aim, Kind, Request, Testbed, outside};
+use crate::lab::faults::{Aim, Kind, Need, Request, Testbed, outside};
 use crate::lab::history::{Fault, History, Ms, member_name};
 use crate::lab::run::waiting;
 use crate::lab::workload::Workload;
@@ -189,6 +189,7 @@ fn state_json(site: &Site, kinds: &[Kind], history: &History) -> Json<Value> {
             "global": kind.row().aim == Aim::All, "duration_ms": kind.default_duration(),
         })
     };
+    let kinds = kinds.iter().filter(|it| endpoints.is_some() || it.row().need == Need::Nothing);
     let lanes = probes::lanes(history, now);
     let lanes: Vec<_> = lanes.iter().map(|lane| lane_json(history, &audit, lane)).collect();
     redacted(json!({
@@ -199,9 +200,9 @@ fn state_json(site: &Site, kinds: &[Kind], history: &History) -> Json<Value> {
         "system": cluster.map(|cluster| cluster.system()),
         "leader": history.etcd.leader.map(member_name),
         "members": endpoints.into_iter().flatten().enumerate().map(member).collect::<Vec<_>>(),
-        "elections": latest(&history.etcd.elections),
+        "elections": endpoints.map_or_default(|_| latest(&history.etcd.elections)),
         "faults": latest(&history.faults).iter().map(Fault::json).collect::<Vec<_>>(),
-        "kinds": kinds.iter().map(kind).collect::<Vec<_>>(),
+        "kinds": kinds.map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),
     }))
 }

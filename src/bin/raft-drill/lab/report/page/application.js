@@ -76,13 +76,16 @@ const finding = ({ fails, head, place, what, remedy, evidence, excerpt }) =>
     h("details", {}, h("summary", {}, place),
       evidence.map((line) => h("p", {}, line)), h("pre", {}, excerpt)));
 
-/** @param {Application} application */
-export const application = ({ instances, findings, blind_spot: blindSpot, summary }) =>
+/**
+ * @param {Application} application
+ * @param {boolean} hasCluster
+ */
+export const application = ({ instances, findings, blind_spot: blindSpot, summary }, hasCluster) =>
   h("section.card", { id: "application" },
     h("header", {}, h("h2", {}, "Your application"),
       summary && h("span.small", { id: "summary" }, summary)),
     problem(blindSpot ?? ""),
-    instances.length === 0 && !blindSpot
+    hasCluster && instances.length === 0 && !blindSpot
       && h("p.faint", {}, "No client is connected. Start yours with the endpoints above."),
     h("ul.instances", {}, instances.map(card)),
     h("ul.charges", {}, findings.map(finding)));

@@ -136,7 +136,8 @@ mount(() => {
       h("span.state", { id: "verdict", class: isGood ? "good" : "bad", role: "status" }, text)),
     h("main", {}, state
       ? [problem(outage), h("div.stack", {},
-        application(observed), timeline(state, observed.faults, origin, loadControls(state)),
+        application(observed, state.members.length > 0),
+        timeline(state, observed.faults, origin, loadControls(state)),
         !state.is_scheduled && controls(state))]
       : pending(outage)),
   ]);
