@@ -308,6 +308,19 @@ fn wrong_format_is_refused_at_once_and_a_failure_after_the_recovery_timeout() {
     assert!(refused(&[(0, false), (2001, false)]).is_some());
 }
 
+/// The file is the `history.json` of the command in `examples/lab/redis`, without the output.
+#[test]
+fn recorded_run_of_redis_with_sentinel_loses_what_the_isolated_primary_acknowledged() {
+    let file = flate2::read::GzDecoder::new(&include_bytes!("redis-sentinel.json.gz")[..]);
+    let history: History = serde_json::from_reader(file).unwrap();
+    assert_eq!(judged(&history, None), ("write-lost".to_owned(), Failed));
+    let by_primary = history.ledger.acknowledged(0).filter(|it| it.instance == InstanceId::FIRST);
+    let isolated =
+        by_primary.filter(|entry| entry.sent > history.faults[0].from).map(|it| it.number);
+    let lost: Vec<Number> = audit(&history, LIMIT).lost.iter().map(|it| it.entry.number).collect();
+    assert!(lost.len() == 40 && isolated.skip(1).all(|number| lost.contains(&number)));
+}
+
 #[test]
 fn lane_marks_the_acknowledged_and_the_lost_writes_of_its_instance() {
     let history = led(|_, _, list| drop_if(true, list, 185..200));
