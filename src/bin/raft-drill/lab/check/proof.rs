@@ -1,15 +1,20 @@
 //! What a run must have proved to pass, and the sentence that says what it has proved.
 
-use super::probes::{Failover, Lack, Turn};
+use super::probes::{Downtime, Failover, Lack, Turn};
 use super::{Audit, Judgement, seconds, thousands};
 use crate::lab::faults::Kind;
 use crate::lab::history::{Cue, Fault, History, InstanceId, Ms};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const NO_LEADER_FAULT: &str = "no failover was tested, because no fault deposed the leader: add \
                                kill-instance:leader to --scenario";
 const ONLY_PAIRS: &str = "no failover was tested, because the two faults of a `successor` count \
                           as none: add kill-instance:leader to --scenario";
+
+/// Reports omit a shorter part of a pause that is not the application's.
+pub const DELAY_SHOWN: Ms = 250;
+/// A run has reached the rate of `--write-rate` if it comes this close.
+const RATE_SHARE_MIN: f64 = 0.8;
 
 pub fn tested(failovers: &[Failover]) -> impl Iterator<Item = &Failover> {
     failovers.iter().filter(|failover| failover.lack.is_none())
@@ -82,6 +87,21 @@ pub fn spared(history: &History, turns: &[Turn]) -> Option<String> {
     Some(format!("Not tested: the loss of {names}; no leader is known, so each may be it."))
 }
 
+/// A note if no instance has reached the rate of `--write-rate` in any second.
+pub fn missed_rate(history: &History) -> Option<String> {
+    let (rate, mut counts) = (history.course.write_rate?, BTreeMap::<_, usize>::new());
+    for entry in history.ledger.acknowledged(0) {
+        *counts.entry((entry.instance, entry.sent / 1000)).or_default() += 1;
+    }
+    let best =
+        counts.into_values().max().filter(|best| (*best as f64) < RATE_SHARE_MIN * rate.floor())?;
+    Some(format!(
+        "Not tested: --write-rate {rate}, because no instance acknowledged more than {} in a \
+         second.",
+        counted(best, "write")
+    ))
+}
+
 /// What the run has proved, or `None` if the lab was to look at neither failovers nor writes.
 pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
     let Judgement { failovers, turns, downtimes, audit, .. } = judgement;
@@ -93,9 +113,13 @@ pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
             (history.needs_failover() && turns.is_empty()).then(|| "no tested failover".into())
         }
     };
-    let pause = downtimes.iter().flatten().map(|downtime| downtime.own).max().unwrap_or_default();
-    let of_turns =
-        coverage(history, turns).map(|all| format!("{all}; longest pause {}", seconds(pause)));
+    let longest = |time: fn(&Downtime) -> Ms| downtimes.iter().flatten().map(time).max();
+    let own = longest(|it| it.own).unwrap_or_default();
+    let delayed = longest(|it| it.own + it.with_lab).filter(|time| *time >= own + DELAY_SHOWN);
+    let pause = seconds(own)
+        + &delayed
+            .map_or_default(|time| format!(", or {} with the lab's own delay", seconds(time)));
+    let of_turns = coverage(history, turns).map(|all| format!("{all}; longest pause {pause}"));
     let of_lost = match audit.lost.len() {
         0 if !audit.differences.is_empty() => "missing at some instances".to_owned(),
         0 if is_checked(history, audit) => "none lost".to_owned(),

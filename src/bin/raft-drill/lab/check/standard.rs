@@ -57,6 +57,17 @@ impl Standard {
         takeovers.chain(turns).chain(downtimes).collect()
     }
 
+    /// Whether a pause kept the user's limit only because the lab's own delay is not counted.
+    pub fn is_delayed(&self, history: &History, judgement: &Judgement) -> bool {
+        history.faults.iter().zip(&judgement.downtimes).any(|(fault, downtime)| {
+            let Downtime { own, with_lab, .. } = downtime.unwrap_or_default();
+            let is_turn = judgement.turns.iter().any(|turn| turn.fault == fault.id);
+            let limits = [self.downtime_max, self.takeover_max.filter(|_| is_turn)];
+            !fault.is_paired()
+                && limits.iter().flatten().any(|max| (own..own + with_lab).contains(max))
+        })
+    }
+
     /// Whether a figure kept its limit only because a stall of the cluster is not counted, although
     /// the fault did not touch the cluster. Such a run can neither pass nor fail.
     pub fn is_blurred(&self, history: &History, judgement: &Judgement) -> bool {
@@ -65,10 +76,10 @@ impl Standard {
         measured(&judgement.failovers)
             .any(|failover| spans(failover.took_while_served..failover.took, self.takeover_max))
             || downtimes.any(|(fault, downtime)| {
-                let Downtime { own, with_cluster } = downtime.unwrap_or_default();
+                let Downtime { own, with_cluster, with_lab } = downtime.unwrap_or_default();
                 fault.kind.has_goal()
                     && !fault.is_paired()
-                    && spans(own..own + with_cluster, self.downtime_max)
+                    && spans(own..own + with_lab + with_cluster, self.downtime_max)
             })
     }
 }

@@ -1,5 +1,6 @@
 //! The verdict of a run, as a pure function of its history.
 
+use super::probes::DELAYED;
 use super::{Charge, Judgement, Rule, Standard, charges, judge, proof, quoted};
 use crate::lab::etcd::rules::{is_login, is_starved};
 use crate::lab::history::{Call, History, Ms, fault_at};
@@ -97,6 +98,7 @@ pub fn decide(history: &History, standard: &Standard) -> Verdict {
     let lacks = judgement.failovers.iter().filter_map(|failover| proof::lack(history, failover));
     let lacks = lacks.map(|why| format!("Not tested: a failover: {why}."));
     judgement.notes.splice(..0, lacks.chain(proof::spared(history, &judgement.turns)));
+    judgement.notes.extend(proof::missed_rate(history));
     judgement.notes.extend(history.stands_alone().then(|| STANDS_ALONE.to_owned()));
     let unsaid = history.final_exit().into_iter().chain(course.obstacle.clone());
     judgement.notes.extend(unsaid.filter(|_| reason.is_none()).map(|why| format!("Note: {why}.")));
@@ -148,6 +150,7 @@ fn gap(history: &History, standard: &Standard, judgement: &Judgement) -> Option<
         judgement.unsettled.map(str::to_owned),
         proof::unproved_writes(history, &judgement.audit),
         proof::unproved_failover(history, judgement),
+        standard.is_delayed(history, judgement).then(|| DELAYED.to_owned()),
         standard.is_blurred(history, judgement).then(|| BLURRED.to_owned()),
         (!history.stands_alone() && is_idle(history)).then(|| idleness().to_owned()),
     ];

@@ -72,14 +72,14 @@ impl Awaited {
                 format!("--leads to report a leader: {}", latest(|instance| &instance.leads))
             }
             Self::Acknowledgement if history.ledger.refusals.is_empty() => {
-                "--write to answer".into()
+                "an answer to the first write".into()
             }
             Self::Acknowledgement => {
                 let refusals = history.ledger.refusals.iter();
                 let refusal =
                     |(id, why): (&InstanceId, _)| format!("for {}, it {why}", history.name_of(*id));
                 format!(
-                    "--write to succeed: {}",
+                    "a write to succeed: {}",
                     refusals.map(refusal).collect::<Vec<_>>().join("; ")
                 )
             }

@@ -9,7 +9,8 @@ const RECENT: Ms = 2000;
 
 pub type Number = u64;
 
-/// One write. Each has a number of its own, and the lab never repeats a write.
+/// One write. Each has a number of its own, and the lab never repeats a write. If a writer
+/// acknowledges a write that the lab has given up, a second entry replaces the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub number: Number,

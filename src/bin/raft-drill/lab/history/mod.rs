@@ -38,6 +38,11 @@ const TOO_MUCH: &str = "the history exceeded the lab's limit of 512 MiB: lower t
 /// exceed a client's deadline.
 const HOLD_MAX: Ms = 500;
 
+/// The history keeps this many of the latest lines of output.
+const LINES_MAX: usize = 200_000;
+/// A shorter delay of a probe is not recorded, because the writes are further apart by default.
+const DELAY_MIN: Ms = 50;
+
 /// Instances share the writes if, within this time, the acknowledging instance changes
 /// [`CHANGES_MIN`] times. A handover changes it only once.
 const SHARED_WITHIN: Ms = 3000;
@@ -65,6 +70,9 @@ pub struct History {
     pub output: Log<(Ms, String)>,
     /// The times in which the lab itself stood still, as on a busy host.
     pub stalls: Vec<Range<Ms>>,
+    /// The times in which the lab held a probe up, so that the instance could not answer it.
+    #[serde(default)]
+    pub delays: Log<(InstanceId, Range<Ms>)>,
     #[serde(skip)]
     pub etcd: Etcd,
     /// Why the history is incomplete, if it is. The run is then inconclusive.
@@ -90,6 +98,11 @@ pub struct Course {
     pub silence: Option<String>,
     /// The end of the reason, if the instances do not come up.
     pub start_advice: String,
+    /// When a container that is no instance first failed for good before the faults, and how.
+    pub failed_setup: Option<(Ms, String)>,
+    /// The files beside the report that hold the containers' logs.
+    #[serde(default)]
+    pub logs: Vec<String>,
     /// Whether the first fault waits a while for a call, although the probes succeed without one.
     pub expects_calls: bool,
     pub needs_login: bool,
@@ -97,6 +110,8 @@ pub struct Course {
     pub asks_leads: bool,
     pub asks_write: bool,
     pub asks_read: bool,
+    /// The value of `--write-rate`.
+    pub write_rate: Option<f64>,
     /// The value of `--max-staleness-s`.
     pub staleness_max: Option<Ms>,
     /// Whether `--change-watched` is set. The lab then changes watched keys from the first fault
@@ -336,6 +351,17 @@ impl History {
             }
         }
         answers.add(time, answer, wording);
+    }
+
+    pub fn add_delay(&mut self, id: InstanceId, time: Range<Ms>) {
+        if time.end > time.start + DELAY_MIN && self.admits(size_of::<(InstanceId, Range<Ms>)>()) {
+            self.delays.push((id, time));
+        }
+    }
+
+    pub fn add_output(&mut self, at: Ms, line: String) {
+        self.output.keep_latest(LINES_MAX);
+        self.output.push((at, line));
     }
 
     pub fn has_traffic(&self) -> bool {

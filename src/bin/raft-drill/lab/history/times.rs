@@ -9,16 +9,9 @@ pub struct Times(Vec<Range<Ms>>);
 
 impl FromIterator<Range<Ms>> for Times {
     fn from_iter<I: IntoIterator<Item = Range<Ms>>>(spans: I) -> Self {
-        let mut spans: Vec<_> = spans.into_iter().filter(|span| !span.is_empty()).collect();
+        let mut spans: Vec<_> = spans.into_iter().collect();
         spans.sort_by_key(|span| span.start);
-        spans.dedup_by(|later, kept| {
-            let touches = later.start <= kept.end;
-            if touches {
-                kept.end = kept.end.max(later.end);
-            }
-            touches
-        });
-        Self(spans)
+        Self::of_ordered(spans)
     }
 }
 
@@ -29,6 +22,18 @@ impl From<Range<Ms>> for Times {
 }
 
 impl Times {
+    /// Joins `spans` that are ordered by their starts, and keeps no list of them all.
+    pub fn of_ordered(spans: impl IntoIterator<Item = Range<Ms>>) -> Self {
+        let mut joined: Vec<Range<Ms>> = Vec::new();
+        for span in spans.into_iter().filter(|span| !span.is_empty()) {
+            match joined.last_mut().filter(|last| span.start <= last.end) {
+                Some(last) => last.end = last.end.max(span.end),
+                None => joined.push(span),
+            }
+        }
+        Self(joined)
+    }
+
     pub fn union<'t>(all: impl IntoIterator<Item = &'t Self>) -> Self {
         all.into_iter().flat_map(Self::spans).collect()
     }

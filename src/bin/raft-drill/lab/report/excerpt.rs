@@ -1,5 +1,6 @@
 //! What happened around a finding: faults, the client's calls, and the application's output.
 
+use super::news;
 use crate::lab::check::{Finding, quoted};
 use crate::lab::history::{
     Answer, Call, Ending, History, Method, Ms, Watch, fault_at, member_name,
@@ -82,7 +83,13 @@ fn of_writes(history: &History, at: Ms) -> Vec<Line> {
     let entries = history.ledger.entries.after(|entry| entry.ended + BEFORE.time < at);
     let turns = entries.take_while(|entry| entry.ended < at + AFTER.time).filter_map(|entry| {
         let is_acknowledged = entry.is_acknowledged;
-        latest.insert(entry.instance, is_acknowledged).filter(|was| *was != is_acknowledged)?;
+        // A write that was given up ends after later ones, and says nothing about that time.
+        let (newest, was) = latest.entry(entry.instance).or_insert((0, is_acknowledged));
+        if entry.number < *newest {
+            return None;
+        }
+        *newest = entry.number;
+        (std::mem::replace(was, is_acknowledged) != is_acknowledged).then_some(())?;
         let how = if is_acknowledged { "succeeds" } else { "fails" };
         let text =
             format!("{}: --write {how}, from {} on", history.name_of(entry.instance), entry.number);
@@ -148,7 +155,7 @@ fn of_instances(history: &History, at: Ms) -> Vec<Line> {
 fn of_client(history: &History, finding: &Finding) -> Vec<Line> {
     let is_anyone = history.process_of(&finding.client).is_none();
     let is_own = |client: &str| is_anyone || *client == *finding.client;
-    let is_near = |at: Ms| at + BEFORE.time >= finding.at && at < finding.at + AFTER.time;
+    let is_near = |at: Ms| is_near(at, finding.at);
     let concerns = |call: &Call| match (finding.method, call.method) {
         (_, Method::Watch) => false,
         (_, Method::Authenticate) => true,
@@ -166,6 +173,23 @@ fn of_client(history: &History, finding: &Finding) -> Vec<Line> {
     around(finding.at, calls.chain(watches.flat_map(|watch| of_watch(watch, history.end))))
 }
 
+/// The application's output near `finding`. For a probe's finding, the news of its fault replace
+/// the routine lines, because a server logs much that has nothing to do with the fault.
+fn of_output(history: &History, finding: &Finding) -> Vec<Line> {
+    let near = |lines: &mut dyn Iterator<Item = &Line>| {
+        let lines = lines
+            .filter(|(at, line)| is_near(*at, finding.at) && *at < history.end && !line.is_empty());
+        around(finding.at, lines.map(|(at, line)| (*at, format!("| {line}"))))
+    };
+    let fault = fault_at(history, finding.at).filter(|_| finding.is_from_probe());
+    let news = fault.map_or_default(|fault| near(&mut news::lines(history, fault).into_iter()));
+    if news.is_empty() { near(&mut history.output.iter()) } else { news }
+}
+
+fn is_near(at: Ms, finding: Ms) -> bool {
+    at + BEFORE.time >= finding && at < finding + AFTER.time
+}
+
 /// The lines of the excerpt for `finding`, ordered by time.
 pub fn lines(history: &History, finding: &Finding) -> Vec<Line> {
     let mut all = if finding.is_from_probe() {
@@ -173,12 +197,7 @@ pub fn lines(history: &History, finding: &Finding) -> Vec<Line> {
     } else {
         of_client(history, finding)
     };
-    let output = history.output.iter().filter(|(at, line)| {
-        (finding.at.saturating_sub(BEFORE.time)..history.end.min(finding.at + AFTER.time))
-            .contains(at)
-            && !line.is_empty()
-    });
-    all.extend(around(finding.at, output.map(|(at, line)| (*at, format!("| {line}")))));
+    all.extend(of_output(history, finding));
     let began = fault_at(history, finding.at).map_or(finding.at, |fault| fault.from);
     let times = || all.iter().map(|(at, _)| *at).chain([began]);
     let shown = times().min().unwrap_or_default()..=times().max().unwrap_or_default();

@@ -1,10 +1,10 @@
 //! The report as one HTML page, without a script or an external resource.
 
-use super::{Report, escaped};
+use super::{Report, escaped, news, plot};
 use crate::lab::check::probes::{Mark, State};
-use crate::lab::check::{Outcome, probes};
-use crate::lab::history::{Ms, Role, member_name};
-use crate::shared::html::{PAGE, STYLE};
+use crate::lab::check::{Finding, Outcome, probes};
+use crate::lab::history::{Ms, Role, fault_at, member_name};
+use crate::shared::html::{self, PAGE, STYLE};
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 
@@ -12,6 +12,8 @@ use std::ops::Range;
 const OWN_STYLE: &str = include_str!("report.css");
 /// The time axis has at most this many labels, which fit on a phone.
 const TICKS_MAX: Ms = 5;
+/// A finding shows at most this many lines of each container.
+const NEWS_MAX: usize = 200;
 
 /// The CSS class and the label of a bar in the timeline.
 #[derive(Clone, Copy, PartialEq)]
@@ -78,6 +80,7 @@ impl Report<'_> {
         self.write_timeline(out)?;
         self.write_findings(out)?;
         self.write_table(out)?;
+        self.write_logs(out)?;
         let coverage: Vec<String> = self.coverage().iter().map(|line| escaped(line)).collect();
         writeln!(out, "<h2>Coverage</h2>\n<p>{}</p>\n</body>\n</html>", coverage.join("<br>\n"))
     }
@@ -91,11 +94,11 @@ impl Report<'_> {
             let link = link.map(|url| format!(" <a href=\"{}\">More</a>", escaped(&url)));
             let evidence = self.evidence(charge).into_iter();
             let evidence = evidence.map(|line| ["<p>", &escaped(&line), "</p>"].concat());
-            let evidence: String = evidence.collect();
+            let (evidence, news): (String, _) = (evidence.collect(), self.news(&charge.finding));
             writeln!(
                 out,
                 "<li><header class=\"{colour}\">{head}</header><p><code>{place}</code></p>\
-                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>{evidence}\n<pre>{}</pre>\n\
+                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>{evidence}\n<pre>{}</pre>\n{news}\
                  <p class=\"faint\">{sentence}</p><pre class=\"command\">{}</pre></li>",
                 link.unwrap_or_default(),
                 escaped(&self.excerpt(charge).join("\n")),
@@ -107,6 +110,37 @@ impl Report<'_> {
             "{}</ol>",
             if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" }
         )
+    }
+
+    /// What each container has printed about the fault of `finding`.
+    fn news(&self, finding: &Finding) -> String {
+        let Some(fault) = fault_at(self.history, finding.at) else { return String::new() };
+        let of_source = |(source, lines): (&str, Vec<(Ms, &str)>)| {
+            let shown = lines.iter().take(NEWS_MAX);
+            let shown = shown.map(|(at, text)| format!("{} {text}\n", self.time_of_day(*at)));
+            let more = if lines.len() > NEWS_MAX { "…" } else { "" };
+            let is_hit = fault.instance.is_some_and(|id| self.history.name_of(id) == source);
+            format!(
+                "<details{}><summary>New lines of {} at fault {} ({})</summary><pre>{}{more}</pre>\
+                 </details>\n",
+                if is_hit { " open" } else { "" },
+                escaped(source),
+                fault.id + 1,
+                lines.len(),
+                escaped(&shown.collect::<String>())
+            )
+        };
+        news::by_source(self.history, fault).into_iter().map(of_source).collect()
+    }
+
+    fn write_logs(&self, out: &mut String) -> fmt::Result {
+        // Compose allows no character in a service's name that a link would have to encode.
+        let link = |name: &String| format!("<a href=\"{0}\">{0}</a>", html::escaped(name));
+        let links: Vec<_> = self.history.course.logs.iter().map(link).collect();
+        if links.is_empty() {
+            return Ok(());
+        }
+        writeln!(out, "<h2>Logs</h2>\n<p>{}</p>", links.join(" · "))
     }
 
     fn write_table(&self, out: &mut String) -> fmt::Result {
@@ -148,13 +182,23 @@ impl Report<'_> {
 
         write!(out, "<h2>Timeline</h2>\n<figure class=\"timeline\"><div class=\"faults\">")?;
         for fault in &history.faults {
-            let (place, number) = (place(&(fault.from..fault.to), end), fault.id + 1);
-            write!(
+            let service =
+                history.service_of(fault).map(|name| format!("{} {name}", fault.kind.name()));
+            writeln!(
                 out,
-                "<span {place} title=\"{}\"><i>{number}</i></span>",
-                escaped(&history.mention(fault))
+                "<div><span {}></span><i style=\"flex-basis:{:.2}%\"></i><b>{} {}</b></div>",
+                place(&(fault.from..fault.to), end),
+                percent(fault.from, end),
+                fault.id + 1,
+                escaped(&service.unwrap_or_else(|| fault.title()))
             )?;
         }
+        write!(out, "</div><div class=\"plots\"><div class=\"bands\">")?;
+        for fault in &history.faults {
+            write!(out, "<span {}></span>", place(&(fault.from..fault.to), end))?;
+        }
+        writeln!(out, "</div>")?;
+        plot::write(out, history, end)?;
         writeln!(out, "</div>")?;
         write_lanes(out, &instances, end)?;
         write_lanes(out, &members, end)?;
@@ -171,8 +215,12 @@ impl Report<'_> {
     }
 }
 
+fn percent(at: Ms, end: Ms) -> f64 {
+    100.0 * at.min(end) as f64 / end as f64
+}
+
 fn place(time: &Range<Ms>, end: Ms) -> String {
-    let [left, right] = [time.start, time.end].map(|at| 100.0 * at.min(end) as f64 / end as f64);
+    let [left, right] = [time.start, time.end].map(|at| percent(at, end));
     format!("style=\"left:{left:.2}%;width:{:.2}%\"", right - left)
 }
 

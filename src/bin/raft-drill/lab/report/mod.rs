@@ -3,12 +3,15 @@
 mod excerpt;
 mod html;
 mod junit;
+mod news;
+mod plot;
 pub mod reduce;
 pub mod secrets;
 pub mod server;
 pub mod shell;
 
 use crate::lab::check::probes::{Downtime, Takeover};
+use crate::lab::check::proof::DELAY_SHOWN;
 use crate::lab::check::{
     Charge, Finding, Judgement, Outcome, Rule, Verdict, proof, quoted, seconds,
 };
@@ -20,6 +23,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -28,6 +32,7 @@ const WAIT: &str = "The wait is the longest time that any client waited for a su
 const DOWN: &str = "Down is the time in which no instance was ready.";
 const PAUSE: &str = "Down is the longest pause between two acknowledged writes.";
 const BRACKETS: &str = "The part of it in which the cluster was unavailable too is in brackets.";
+const DELAYS: &str = "The lab's own delay, which is not the application's, follows after \"lab\".";
 const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
                         A dash means that the leader stayed, and \"none\" that no instance led.";
 
@@ -86,19 +91,14 @@ impl<'r> Report<'r> {
         self.render(Self::write_junit)
     }
 
-    /// The name and the content of each file.
-    pub fn files(&self) -> [(&'static str, String); 4] {
+    /// The name and the content of each file but `history.json`.
+    pub fn files(&self) -> [(&'static str, String); 3] {
         let html = self.render(Self::write_html);
-        [
-            ("report.html", html),
-            ("junit.xml", self.junit()),
-            ("verdict.json", self.json()),
-            ("history.json", self.saved()),
-        ]
+        [("report.html", html), ("junit.xml", self.junit()), ("verdict.json", self.json())]
     }
 
-    /// The history without the traffic, from which a check can judge the run again.
-    fn saved(&self) -> String {
+    /// Writes the history without the traffic, from which a check can judge the run again.
+    pub fn write_history(&self, file: impl io::Write) -> io::Result<()> {
         #[derive(Serialize)]
         struct Saved<'s> {
             #[serde(flatten)]
@@ -107,7 +107,9 @@ impl<'r> Report<'r> {
         }
         let saved =
             Saved { rest: secrets::redact_json(json!(self.history)), ledger: &self.history.ledger };
-        serde_json::to_string(&saved).expect("a history always serializes")
+        let mut file = io::BufWriter::new(file);
+        serde_json::to_writer(&mut file, &saved)?;
+        io::Write::flush(&mut file)
     }
 
     /// Each fault as JSON for the API, with the slowest client's wait, the application's downtime
@@ -122,6 +124,7 @@ impl<'r> Report<'r> {
             };
             all["downtime_ms"] = json!(downtime.map(|downtime| downtime.own));
             all["downtime_with_cluster_ms"] = json!(downtime.map(|downtime| downtime.with_cluster));
+            all["downtime_with_lab_ms"] = json!(downtime.map(|downtime| downtime.with_lab));
             let (successor, takeover_ms) = match takeover {
                 Some(Takeover::By(id, ms)) => (json!(id), json!(ms)),
                 _ => (Value::Null, Value::Null),
@@ -343,9 +346,11 @@ impl<'r> Report<'r> {
     fn captions(&self, head: &[&str]) -> Vec<&'static str> {
         let down = if self.history.course.asks_write { PAUSE } else { DOWN };
         let brackets = (!self.history.stands_alone()).then_some(("down", BRACKETS));
+        let mut downtimes = self.verdict.judgement.downtimes.iter().flatten();
         let all = [("down", down)]
             .into_iter()
             .chain(brackets)
+            .chain(downtimes.any(|it| it.with_lab >= DELAY_SHOWN).then_some(("down", DELAYS)))
             .chain([("takeover", TAKEOVER), ("wait", WAIT)]);
         all.filter(|(column, _)| head.contains(column)).map(|(_, caption)| caption).collect()
     }
@@ -359,13 +364,12 @@ impl<'r> Report<'r> {
         };
         // Show the instance instead of the client's full name, to keep the table narrow.
         let instance = self.history.instance_of(client).map(|id| self.history.name_of(id));
-        let down = match downtime {
-            Some(Downtime { own, with_cluster: ..250 }) => seconds(own),
-            Some(Downtime { own, with_cluster }) => {
-                format!("{} (+{})", seconds(own), seconds(with_cluster))
-            }
-            None => "-".to_owned(),
-        };
+        let down = downtime.map_or("-".to_owned(), |Downtime { own, with_cluster, with_lab }| {
+            let parts = [("", with_cluster), ("lab ", with_lab)].into_iter();
+            let shown = parts.filter(|(_, time)| *time >= DELAY_SHOWN);
+            shown
+                .fold(seconds(own), |all, (name, time)| format!("{all} ({name}+{})", seconds(time)))
+        });
         let takeover = match takeover {
             Some(Takeover::By(id, ms)) => {
                 let name = self.history.instances[id.index()].name.clone();
@@ -440,15 +444,17 @@ mod tests {
         let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         let report = |history, verdict| {
             let repeats = vec![Default::default()];
-            Report { history, verdict, title: String::new(), manual: None, repeats }.files()
+            Report { history, verdict, title: String::new(), manual: None, repeats }
         };
-        let [(_, html), (_, junit), (_, json), (_, saved)] = report(history, verdict);
+        let ([(_, html), (_, junit), (_, json)], mut saved) =
+            (report(history, verdict).files(), Vec::new());
+        report(history, verdict).write_history(&mut saved).unwrap();
         assert!(json.contains("FAILED write-lost: instance 1, at fault 1, isolate"), "{json}");
         for word in ["lease", "node1", "<th>wait", "<th>takeover", "cluster was"] {
             assert!(![&html, &junit, &json].iter().any(|text| text.contains(word)), "{word}");
         }
-        let replayed: History = serde_json::from_str(&saved).unwrap();
-        assert_eq!(report(&replayed, &decide(&replayed, &Standard::default()))[2].1, json);
+        let replayed: History = serde_json::from_slice(&saved).unwrap();
+        assert_eq!(report(&replayed, &decide(&replayed, &Standard::default())).files()[2].1, json);
     }
 
     #[test]
@@ -462,7 +468,7 @@ mod tests {
         let (history, verdict) = (&history, &decide(&history, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {
             let (title, repeats) = ("\u{fffe}\u{1b}".into(), vec![("Try:".into(), "a < b".into())]);
-            let [(_, html), (_, junit), (_, json), _] =
+            let [(_, html), (_, junit), (_, json)] =
                 Report { history, verdict, title, manual, repeats }.files();
             assert!(json.contains("| <b> [redacted]"), "{json}");
             for text in [&html, &junit] {

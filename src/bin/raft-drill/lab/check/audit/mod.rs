@@ -99,7 +99,9 @@ impl Audit {
         };
         audit.acknowledged = all.filter(is_covered).count().max(audit.lost.len());
         if audit.page.is_none() {
-            for view in if gone.is_empty() { views.all } else { replay(&gone).all } {
+            // The first views go before the second come, because each has a slot for every number.
+            let first = gone.is_empty().then_some(views.all);
+            for view in first.unwrap_or_else(|| replay(&gone).all) {
                 audit.staleness.add(view.staleness);
             }
         }

@@ -108,7 +108,7 @@ pub fn starts(history: &History, instance: &Instance) -> impl Iterator<Item = Ra
 /// The last span has no end if it reaches the `end` of the run, after which the lab sends no write.
 fn acknowledging(history: &History, id: InstanceId, end: Ms) -> Times {
     let own = history.ledger.acknowledged(0).filter(|entry| entry.instance == id);
-    let joined: Times = own.map(|entry| entry.ended..entry.ended + SERVING_GAP_MAX).collect();
+    let joined = Times::of_ordered(own.map(|entry| entry.ended..entry.ended + SERVING_GAP_MAX));
     let trim = |span: Range<Ms>| {
         span.start..if span.end > end { Ms::MAX } else { span.end - SERVING_GAP_MAX }
     };
@@ -119,6 +119,13 @@ fn acknowledging(history: &History, id: InstanceId, end: Ms) -> Times {
 pub fn service(history: &History) -> Times {
     let withholds = |kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact);
     history.available().without(&history.fault_times(|fault| withholds(fault.kind)))
+}
+
+/// The times in which the lab held up a probe that an instance might have answered. The instances'
+/// `conducts` are in the order of their numbers.
+pub fn delays(history: &History, conducts: &[Conduct]) -> Times {
+    let held = |(id, time): &(InstanceId, Range<Ms>)| conducts[id.index()].acting.within(time);
+    history.delays.iter().map(held).flat_map(|times| times.spans().collect::<Vec<_>>()).collect()
 }
 
 /// Judges the reads. `limit` is the recovery timeout.

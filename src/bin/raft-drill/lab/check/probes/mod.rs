@@ -28,6 +28,9 @@ pub use lanes::{Lane, Mark, State, lanes, marks};
 pub use readiness::Downtime;
 pub use roles::Roles;
 
+pub const DELAYED: &str = "a pause exceeded its limit, but the lab's own probes were delayed \
+     meanwhile: is this host too busy? For a client that starts slowly, give --writer";
+
 /// The next fault waits at most this long for a lease to expire.
 const LEASE_WAIT_MAX: Ms = 120_000;
 /// The time in which an instance is expected to campaign again after its fault.
@@ -88,8 +91,11 @@ pub struct Inquiry<'c, 'r> {
     conducts: Vec<Conduct>,
     /// The times in which some instance reported that it leads.
     led: Times,
-    /// The times in which the cluster was available, and no fault withheld keep-alives or watches.
+    /// The times in which the cluster was available, no fault withheld keep-alives or watches, and
+    /// the lab held no probe up.
     service: Times,
+    /// The times that `service` lacks only because the lab held a probe up.
+    delays: Times,
     /// The periods in which the cluster was available (see `service`), and some instance could have
     /// become the application's leader.
     chances: Times,
@@ -104,14 +110,26 @@ impl<'c, 'r> Inquiry<'c, 'r> {
     pub fn new(case: &'c Case<'r>, leased_keys: &'c LeasedKeys<'r>) -> Self {
         let history = case.history;
         let conducts = Conduct::of_all(history, history.end);
-        let service = conduct::service(history);
+        let (service, delays) = (conduct::service(history), conduct::delays(history, &conducts));
+        let (service, delays) = (service.without(&delays), service.and(&delays));
         let able = Times::union(conducts.iter().map(|conduct| &conduct.able));
         let chances = service.and(&able).without(&history.fault_times(Fault::is_paired));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
         let allowance = allowance(history, case.limit);
         let pauses = pauses::pauses(history);
         let is_shared = !history.course.asks_leads && history.is_shared();
-        Self { case, leased_keys, conducts, led, service, chances, allowance, pauses, is_shared }
+        Self {
+            case,
+            leased_keys,
+            conducts,
+            led,
+            service,
+            delays,
+            chances,
+            allowance,
+            pauses,
+            is_shared,
+        }
     }
 
     pub fn judge(&self, judgement: &mut Judgement) {
@@ -128,6 +146,8 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let doubts = self.doubtful_overlaps();
         judgement.unsettled = if !doubts.is_empty() {
             Some("two instances led at once during a stall: is this host too busy?")
+        } else if self.is_excused_by_delays() {
+            Some(DELAYED)
         } else if is_leader_unknown || is_unsettled(self.leaderless_periods()) {
             Some("when the run ended, no instance was known to lead")
         } else if is_unsettled(self.open_pause().into_iter().collect()) {
@@ -136,6 +156,16 @@ impl<'c, 'r> Inquiry<'c, 'r> {
             is_unsettled(self.downtimes()).then_some("when the run ended, --ready still failed")
         };
         judgement.notes.extend(doubts);
+    }
+
+    /// Whether a gap stays within its limit only because the lab's own delay does not count.
+    fn is_excused_by_delays(&self) -> bool {
+        let delays = self.delays.without(&self.case.history.fault_times(Fault::is_paired));
+        let long = self.pauses.iter().filter(|pause| pause.end - pause.start > self.allowance);
+        let gaps = long.map(|pause| self.gap(pause)).chain(self.downtimes());
+        gaps.chain(self.leaderless_periods()).any(|Gap { time, counted, allowed }| {
+            (counted..counted + delays.during(time)).contains(&allowed)
+        })
     }
 
     /// Whether the application's outage `gap` is still going on, and could still end within its

@@ -14,9 +14,10 @@ const NO_FAILOVER: &str = "No instance took a write for as long as the fault las
 /// before the first fault are left out.
 pub fn pauses(history: &History) -> Vec<Range<Ms>> {
     let times = history.ledger.acknowledged(0).map(|entry| entry.ended);
-    let times: Vec<Ms> = times.filter(|at| *at < history.end).chain([history.end]).collect();
+    let times = times.take_while(|at| *at < history.end).chain([history.end]);
     let first_fault = history.faults.first().map_or(history.end, |fault| fault.from);
-    times.windows(2).map(|pair| pair[0]..pair[1]).filter(|time| time.end > first_fault).collect()
+    let pauses = times.clone().zip(times.skip(1)).map(|(start, end)| start..end);
+    pauses.filter(|time| time.end > first_fault && !time.is_empty()).collect()
 }
 
 impl Inquiry<'_, '_> {
@@ -29,16 +30,18 @@ impl Inquiry<'_, '_> {
     /// For each fault, the longest pause while the cluster was available, and while it was not.
     pub fn longest_pauses(&self) -> Vec<Option<Downtime>> {
         let mut longest = vec![None::<Downtime>; self.case.history.faults.len()];
-        for pause in self.pauses.iter().filter(|pause| !pause.is_empty()) {
-            let Downtime { own, with_cluster } = self.downtime(&pause.clone().into());
+        for pause in &self.pauses {
+            let Downtime { own, with_cluster, with_lab } = self.downtime(&pause.clone().into());
             let known = longest[self.cause(pause)].get_or_insert_default();
+            let longest = (known.own + known.with_lab).max(own + with_lab);
             known.own = known.own.max(own);
+            known.with_lab = longest - known.own;
             known.with_cluster = known.with_cluster.max(with_cluster);
         }
         longest
     }
 
-    fn gap(&self, pause: &Range<Ms>) -> Gap {
+    pub(super) fn gap(&self, pause: &Range<Ms>) -> Gap {
         let time = pause.start.max(self.case.first_fault())..pause.end;
         Gap::new(time, &self.chances, self.allowance)
     }
@@ -55,7 +58,8 @@ impl Inquiry<'_, '_> {
     /// allowance. The finding is `no-leader` only if the acknowledgements show the leader.
     pub fn long_pauses(&self) -> impl Iterator<Item = Finding> {
         let history = self.case.history;
-        let too_long = self.pauses.iter().filter(|pause| self.gap(pause).is_too_long());
+        let long = self.pauses.iter().filter(|pause| pause.end - pause.start > self.allowance);
+        let too_long = long.filter(|pause| self.gap(pause).is_too_long());
         too_long.map(move |pause| {
             let successor = history.ledger.acknowledged(pause.end).next().map(|it| it.instance);
             let rule = match self.is_shared {

@@ -19,6 +19,8 @@ pub struct Downtime {
     pub own: Ms,
     /// The downtime while the cluster was unavailable too, or a fault withheld its service.
     pub with_cluster: Ms,
+    /// How much longer than `own` the downtime is with the lab's own delay.
+    pub with_lab: Ms,
 }
 
 /// Whether the `--ready` probe succeeds for standby instances too. In some applications, only the
@@ -79,7 +81,8 @@ impl Inquiry<'_, '_> {
 
     pub fn downtime(&self, down: &Times) -> Downtime {
         let own = down.and(&self.service).length();
-        Downtime { own, with_cluster: down.length() - own }
+        let with_lab = down.and(&self.delays).length();
+        Downtime { own, with_cluster: down.length() - own - with_lab, with_lab }
     }
 
     /// The times since the first fault in which no instance was ready.

@@ -7,6 +7,7 @@ mod planted;
 mod probes;
 pub mod reads;
 mod recovery;
+mod scale;
 mod traffic;
 mod warm_up;
 pub mod writes;

@@ -306,7 +306,7 @@ fn takeover_time_and_downtime_are_measured_from_the_probes() {
     history.etcd.serving = vec![0..12_000, 15_000..END];
     assert_eq!(
         judge(&history, &Standard::default()).downtimes,
-        [Some(Downtime { own: 9000, with_cluster: 3000 })]
+        [Some(Downtime { own: 9000, with_cluster: 3000, with_lab: 0 })]
     );
 }
 

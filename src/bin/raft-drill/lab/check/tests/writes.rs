@@ -5,7 +5,7 @@ use super::check;
 use super::probes::{END, LIMIT, failover, hit};
 use crate::lab::check::probes::Downtime;
 use crate::lab::check::recovery::is_pending;
-use crate::lab::check::{Rule, Standard, judge};
+use crate::lab::check::{Outcome, Rule, Standard, decide, judge};
 use crate::lab::faults::Kind;
 use crate::lab::history::{Answers, Entry, History, InstanceId, Ledger, Ms};
 use std::ops::Range;
@@ -47,14 +47,14 @@ fn downtime_is_the_pause_between_acknowledgements_although_a_standby_is_ready() 
     let mut history = failover(Kind::KillInstance);
     assert_eq!(
         judge(&history, &Standard::default()).downtimes,
-        [Some(Downtime { own: 0, with_cluster: 0 })]
+        [Some(Downtime { own: 0, with_cluster: 0, with_lab: 0 })]
     );
     acknowledge(&mut history, [0..10, 33..120]);
     history.etcd.serving = vec![0..12_000, 15_000..END];
-    let downtime = Downtime { own: 20_100, with_cluster: 3000 };
+    let downtime = Downtime { own: 20_100, with_cluster: 3000, with_lab: 0 };
     assert_eq!(judge(&history, &Standard::default()).downtimes, [Some(downtime)]);
     history.etcd.serving = vec![0..9900, 33_000..END];
-    let downtime = Downtime { own: 100, with_cluster: 23_100 };
+    let downtime = Downtime { own: 100, with_cluster: 23_100, with_lab: 0 };
     assert_eq!(
         judge(&history, &Standard::default()).downtimes,
         [Some(downtime)],
@@ -90,6 +90,39 @@ fn long_pause_of_the_writes_is_named_after_what_ended_it() {
         history
     };
     check(with_leader, Rule::NotReady, Fails, &[]);
+}
+
+#[test]
+fn pause_that_the_lab_may_have_caused_neither_fails_nor_passes() {
+    use Outcome::{Failed, Inconclusive, Passed};
+    let (killed, successor) = (InstanceId::FIRST, InstanceId::from_index(1));
+    for (name, resumed, delay, max, expected, own) in [
+        ("no delay", 60, (successor, 0..0), None, Failed, 50_100),
+        ("a backlog", 60, (successor, 17_000..60_000), None, Inconclusive, 7100),
+        ("a delay too short to explain it", 60, (successor, 58_000..60_000), None, Failed, 48_100),
+        ("a delay at the dead instance", 60, (killed, 10_000..15_000), None, Failed, 50_100),
+        ("a delay within all limits", 16, (successor, 14_000..16_000), None, Passed, 4100),
+        ("a delay across a limit", 16, (successor, 14_000..16_000), Some(5000), Inconclusive, 4100),
+        ("a delay beyond a limit", 16, (successor, 14_000..16_000), Some(4000), Failed, 4100),
+    ] {
+        let mut history = orders(Kind::KillInstance);
+        acknowledge(&mut history, [0..10, resumed..120]);
+        history.add_delay(delay.0, delay.1);
+        let verdict = decide(&history, &Standard { downtime_max: max, ..Standard::default() });
+        let found = (verdict.outcome, verdict.judgement.downtimes[0].unwrap().own);
+        assert_eq!(found, (expected, own), "{name}: {:?}", verdict.reason);
+        assert!(verdict.reason.is_none_or(|why| why.contains("own probes were delayed")), "{name}");
+    }
+}
+
+#[test]
+fn rate_that_no_instance_has_reached_is_named_as_not_tested() {
+    for (rate, is_named) in [(None, false), (Some(12.0), false), (Some(13.0), true)] {
+        let mut history = orders(Kind::KillInstance);
+        history.course.write_rate = rate;
+        let notes = decide(&history, &Standard::default()).judgement.notes.concat();
+        assert_eq!(notes.contains("more than 10 writes in a second"), is_named, "{rate:?}");
+    }
 }
 
 #[test]
