@@ -1,25 +1,20 @@
-//! Runs the user's commands: the application, and the scripts of the probes and of `--verify`.
+//! Runs the user's commands: the application, and the script of `--verify`.
 
 use super::procfs;
 use super::procfs::{Launch, TOKEN_VARIABLE};
 use crate::lab::history::{InstanceId, NUMBER_VARIABLE, Number};
 use crate::lab::run::Stage;
-use crate::lab::run::stage::printable;
 use crate::shared::launch::Process;
-use futures_util::future::try_join;
 use rustix::process::{
     Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
 };
 use std::ffi::OsStr;
-use std::io::{self, PipeReader};
+use std::io;
 use std::os::unix::process::CommandExt as _;
-use std::pin::pin;
-use std::process::{Command, ExitStatus, Output};
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::io::AsyncReadExt as _;
-use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
 const EXIT_WITHIN: Duration = Duration::from_secs(5);
@@ -27,10 +22,11 @@ const EXIT_WITHIN: Duration = Duration::from_secs(5);
 /// open for ever.
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const CAPTURED_BYTES_MAX: u64 = 16 << 20;
 
 /// The environment variable that passes a number to `--write`.
 pub const WRITE_VARIABLE: &str = "LAB_NUMBER";
+/// The environment variable that passes the host name of an instance's container to a probe.
+pub const HOST_VARIABLE: &str = "LAB_HOST";
 
 /// The variables that tell the application how to reach the lab.
 pub type Environment = Vec<(&'static str, String)>;
@@ -79,7 +75,7 @@ impl Launcher {
             let launch = Launch { group: application.group(), token };
             self.stage.history().instances[id.index()].begin_life(self.stage.now());
             self.stage.callers().launches.insert(id, launch.clone());
-            application.role = Role::Instance(id, launch);
+            application.instance = Some((id, launch));
         }
         let label = instance.map_or_default(|id| format!("{id}: "));
         application.readers = vec![
@@ -89,76 +85,24 @@ impl Launcher {
         Ok(application)
     }
 
-    /// Runs a probe's `command`, and collects its output.
-    pub async fn execute(&self, mut command: Command) -> Result<Output, String> {
-        let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
-        let ((from_output, to_output), (from_errors, to_errors)) = (pipe()?, pipe()?);
-        command.stdout(to_output).stderr(to_errors);
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let status = {
-            let reading =
-                try_join(collect(from_output, &mut stdout), collect(from_errors, &mut stderr));
-            let (mut reading, mut running) = (pin!(reading), pin!(self.run_aside(command)));
-            tokio::select! {
-                read = &mut reading => {
-                    read?;
-                    running.await?
-                }
-                status = &mut running => {
-                    timeout(DRAIN_WITHIN, reading).await.ok().transpose()?;
-                    status?
-                }
-            }
-        };
-        Ok(Output { status, stdout, stderr })
-    }
-
-    /// Runs a command whose calls to the cluster are not the application's.
-    async fn run_aside(&self, mut command: Command) -> Result<ExitStatus, String> {
-        let mut shell = self.spawn(&mut command)?;
-        // The command owns this process's ends of the pipes, which would keep them open.
-        drop(command);
-        self.stage.callers().probes.insert(shell.group());
-        shell.role = Role::Probe;
-        shell.exited().await;
-        shell.end().await.ok_or_else(|| "could not get the script's exit status".to_owned())
-    }
-
     fn spawn(&self, command: &mut Command) -> Result<Application, String> {
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         match Process::spawn(command.process_group(0)) {
             Ok(process) => {
-                let (stage, role) = (self.stage.clone(), Role::Other);
-                Ok(Application { stage, process, role, is_over: false, readers: Vec::new() })
+                let (stage, readers) = (self.stage.clone(), Vec::new());
+                Ok(Application { stage, process, instance: None, is_over: false, readers })
             }
             Err(why) => Err(format!("could not start: {}: {why}", command.get_program().display())),
         }
     }
 }
 
-/// Reads `pipe` to its end. Too much output is an error, because a cut would look like lost writes.
-async fn collect(pipe: PipeReader, bytes: &mut Vec<u8>) -> Result<(), String> {
-    let unreadable = |why| format!("has unreadable output: {why}");
-    let pipe = Receiver::from_owned_fd(pipe.into()).map_err(unreadable)?;
-    let length = pipe.take(CAPTURED_BYTES_MAX + 1).read_to_end(bytes).await.map_err(unreadable)?;
-    if length as u64 > CAPTURED_BYTES_MAX {
-        return Err(format!("printed more than {} MiB", CAPTURED_BYTES_MAX >> 20));
-    }
-    Ok(())
-}
-
-enum Role {
-    /// An instance of the application. Its daemons are killed when it exits, as in a container.
-    Instance(InstanceId, Launch),
-    Probe,
-    Other,
-}
-
 /// A running command. Dropping this value kills the command's process group.
 pub struct Application {
     stage: Arc<Stage>,
     process: Process,
-    role: Role,
+    /// Set for an instance, whose daemons are killed when it exits, as in a container.
+    instance: Option<(InstanceId, Launch)>,
     is_over: bool,
     readers: Vec<JoinHandle<()>>,
 }
@@ -190,7 +134,7 @@ impl Application {
     }
 
     fn end_life(&self) {
-        if let Role::Instance(id, _) = &self.role {
+        if let Some((id, _)) = &self.instance {
             self.stage.history().instances[id.index()].end_life(self.stage.now());
         }
     }
@@ -223,13 +167,9 @@ impl Application {
     }
 
     fn release(&mut self) {
-        match std::mem::replace(&mut self.role, Role::Other) {
-            Role::Instance(id, launch) => {
-                procfs::kill_descendants(&launch);
-                self.stage.callers().launches.remove(&id);
-            }
-            Role::Probe => drop(self.stage.callers().probes.remove(&self.group())),
-            Role::Other => {}
+        if let Some((id, launch)) = self.instance.take() {
+            procfs::kill_descendants(&launch);
+            self.stage.callers().launches.remove(&id);
         }
     }
 }
@@ -241,14 +181,6 @@ impl Drop for Application {
             kill_process_group(self.process.pid(), Signal::KILL).ok();
         }
     }
-}
-
-/// What a command has printed, if it has succeeded. The error quotes its last complaint.
-pub fn printed(Output { status, stdout, stderr }: Output) -> Result<Vec<u8>, String> {
-    let Some(how) = failure(Some(status)) else { return Ok(stdout) };
-    let errors = String::from_utf8_lossy(&stderr);
-    let complaint = errors.lines().rfind(|line| !line.trim().is_empty());
-    Err(how + &complaint.map_or_default(|line| format!(" ({})", printable(line.trim()))))
 }
 
 /// Describes a failed exit, or returns `None` for a successful one.

@@ -1,8 +1,8 @@
 //! The instances of the application, behind one trait: `processes` that the lab starts, the
 //! containers of a `compose` file, or `external` instances that the user runs.
 //!
-//! `command` runs a program on this host, `procfs` finds its processes, and a `relay` reaches into
-//! a container.
+//! `command` runs a program on this host, `procfs` finds its processes, a `runner` runs the probes,
+//! and a `relay` reaches into a container.
 
 pub mod command;
 pub mod compose;
@@ -10,17 +10,16 @@ mod external;
 mod processes;
 pub mod procfs;
 pub mod relay;
+pub mod runner;
 
 use crate::lab::faults::Action;
 use crate::lab::history::{InstanceId, Ms, Number};
-use crate::lab::instances::command::variables;
 use crate::lab::run::{Ending, Stage};
+use runner::{Job, Outcome, Program};
 use std::ffi::OsString;
-use std::io;
 use std::net::SocketAddr;
-use std::process::Output;
+use std::path::Path;
 use std::sync::Arc;
-use tokio::net::TcpStream;
 use tonic::async_trait;
 
 pub use command::{Environment, Launcher};
@@ -48,31 +47,35 @@ pub trait Instances: Send + Sync {
     /// Undoes `action`.
     async fn heal(&self, id: InstanceId, action: Action) -> Result<(), String>;
 
-    /// Runs the `script` of a probe for the instance. An error is no answer of the instance.
-    async fn run(
+    /// The variables that tell a probe its instance, and the `number` to write.
+    fn variables(&self, id: InstanceId, number: Option<Number>) -> Environment {
+        command::variables(id, number)
+    }
+
+    /// The program that runs the `script` of a probe for the instance, with these `variables`.
+    fn program(
         &self,
         launcher: &Launcher,
-        id: InstanceId,
+        _: InstanceId,
         script: &str,
-        number: Option<Number>,
-    ) -> Result<Output, String> {
-        let mut command = std::process::Command::new("sh");
-        command.args(["-c", script]).envs(variables(id, number));
-        launcher.execute(command).await
+        variables: &[(&'static str, String)],
+    ) -> Result<Program, String> {
+        let words = ["sh", "-c", script].map(str::to_owned).into();
+        Ok(Program::new(words, &[&launcher.environment, variables].concat()))
     }
 
-    fn has_health_checks(&self) -> bool {
-        false
+    fn health_check(&self, _: InstanceId) -> Option<Program> {
+        None
     }
 
-    /// Like `run`, for the instance's own health check.
-    async fn check_health(&self, _: &Launcher, _: InstanceId) -> Result<Output, String> {
-        Err("the instance has no health check".to_owned())
+    /// Has a runner do `job` for the instance. An error is no answer of the instance.
+    async fn run(&self, launcher: &Launcher, _: InstanceId, job: Job) -> Result<Outcome, String> {
+        Ok(launcher.stage.runner.run(&job).await)
     }
 
-    /// Connects to `host`, as the instance would.
-    async fn dial(&self, _: InstanceId, host: &str, port: u16) -> io::Result<TcpStream> {
-        TcpStream::connect((host, port)).await
+    /// Writes the logs that the lab has not shown into `folder`, and returns the files' names.
+    async fn save_logs(&self, _: &Path) -> Result<Vec<String>, String> {
+        Ok(Vec::new())
     }
 
     /// Runs the `script` of `--verify`, beside the instance `id` if that makes a difference.
@@ -95,8 +98,6 @@ pub struct Profile {
     pub is_started_by_lab: bool,
     /// Whether each instance has a host of its own, with a loopback address and a health check.
     pub has_own_hosts: bool,
-    /// A command runs this many times less often than a URL is asked.
-    pub command_cost: u32,
     /// How long the first request may take. A command may have to compile first.
     pub request_within: Ms,
     pub interest: Interest,
@@ -148,7 +149,6 @@ impl Subject {
             names: Vec::new(),
             is_started_by_lab,
             has_own_hosts: false,
-            command_cost: 1,
             request_within: 300_000,
             interest: Interest::Possible,
             front: None,

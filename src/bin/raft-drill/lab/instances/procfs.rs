@@ -3,6 +3,7 @@
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
 /// The environment variable that holds the token of a [`Launch`].
 pub const TOKEN_VARIABLE: &str = "LAB_INSTANCE_TOKEN";
@@ -75,18 +76,41 @@ pub fn pids() -> Vec<i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// The lab's children and their descendants, the youngest first. The list omits daemons, which have
-/// lost their parent, and is empty on a kernel without `CONFIG_PROC_CHILDREN`.
-pub fn own_descendants() -> Vec<i32> {
-    let (mut found, mut parents) = (BTreeSet::new(), vec![std::process::id().cast_signed()]);
+fn threads(pid: i32) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().map(|it| it.path())
+}
+
+/// The children of `pid` and their descendants, the youngest first. The list omits daemons, which
+/// have lost their parent, and is empty on a kernel without `CONFIG_PROC_CHILDREN`.
+pub fn offspring(pid: i32) -> Vec<i32> {
+    let (mut found, mut parents) = (BTreeSet::new(), vec![pid]);
     while let Some(parent) = parents.pop() {
-        for thread in fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten() {
-            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        for thread in threads(parent) {
+            let children = fs::read_to_string(thread.join("children")).unwrap_or_default();
             let children = children.split(' ').filter_map(|pid| pid.parse().ok());
             parents.extend(children.filter(|pid| found.insert(*pid)));
         }
     }
     found.into_iter().rev().collect()
+}
+
+pub fn own_descendants() -> Vec<i32> {
+    offspring(std::process::id().cast_signed())
+}
+
+/// Whether a thread of `pid` or of its offspring computes, or waits for a core.
+pub fn is_busy(pid: i32) -> bool {
+    let is_runnable = |thread: PathBuf| {
+        let stat = fs::read_to_string(thread.join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
+    };
+    offspring(pid).into_iter().chain([pid]).flat_map(threads).any(is_runnable)
+}
+
+pub fn kill(pid: i32) {
+    if let Some(pid) = Pid::from_raw(pid) {
+        kill_process(pid, Signal::KILL).ok();
+    }
 }
 
 /// The running processes that descend from `launch`.
@@ -108,7 +132,5 @@ pub fn kill_descendants(launch: &Launch) {
     signal_group(launch.group, Signal::STOP);
     let found = descendants(launch);
     signal_group(launch.group, Signal::KILL);
-    for pid in found.iter().filter_map(|process| Pid::from_raw(process.pid)) {
-        kill_process(pid, Signal::KILL).ok();
-    }
+    found.iter().map(|process| process.pid).for_each(kill);
 }

@@ -9,7 +9,8 @@ use crate::lab::plan::{ApplicationArgs, Mode, Plan};
 use crate::lab::report::secrets::output;
 use crate::lab::report::server::Site;
 use crate::lab::workload::Workload;
-use crate::lab::workload::probe::{Probe, Prober};
+use crate::lab::workload::probe::Probe;
+use crate::lab::workload::prober::Prober;
 use futures_util::future::OptionFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,8 +64,7 @@ pub async fn start(
     });
     environment.push((URL_VARIABLE, url.clone()));
     let launcher = Launcher { stage: stage.clone(), environment, is_quiet: true };
-    let prober =
-        Prober { launcher, instances: instances.clone(), command_cost: plan.profile.command_cost };
+    let prober = Prober { launcher, instances: instances.clone() };
     let workload = probe(&plan.application, Arc::new(prober))?;
     tokio::spawn(follow_stalls(stage.clone()));
 
@@ -101,10 +101,12 @@ fn probe(
     application: &ApplicationArgs,
     prober: Arc<Prober>,
 ) -> Result<Option<Arc<Workload>>, String> {
-    let ApplicationArgs { ready, leads, write, read, .. } = application;
+    let ApplicationArgs { ready, leads, read, .. } = application;
     let stage = &prober.launcher.stage;
+    let ids: Vec<_> = stage.history().numbered().map(|(id, _)| id).collect();
+    let has_check = |id: &_| prober.instances.health_check(*id).is_some();
     let ready = ready.clone().or_else(|| {
-        prober.instances.has_health_checks().then(|| {
+        (!ids.is_empty() && ids.iter().all(has_check)).then(|| {
             output::progress("The instances' health check stands in for --ready.");
             Probe::HealthCheck
         })
@@ -115,15 +117,15 @@ fn probe(
     if history.roster == Roster::Whole && application.has_probes() {
         history.instances[0].begin_life(stage.now());
     }
-    for (id, _) in history.numbered() {
+    for id in ids {
         for (probe, question) in [(&ready, Question::Ready), (leads, Question::Leads)] {
             if let Some(probe) = probe.clone() {
-                tokio::spawn(probe.follow(question, id, prober.clone()));
+                tokio::spawn(prober.clone().follow(probe, question, id));
             }
         }
     }
     drop(history);
-    Ok(write.clone().map(|write| Workload::start(prober, write, read.as_ref())))
+    Ok(application.write().map(|write| Workload::start(prober, write.clone(), read.as_ref())))
 }
 
 /// Records when the lab itself stands still, so that no such time counts against the application.

@@ -5,8 +5,9 @@ use crate::lab::etcd::passage::Hop;
 use crate::lab::faults::Kind;
 use crate::lab::history::{Etcd, Fault, History, InstanceId, Ms};
 use crate::lab::instances::procfs::Launch;
+use crate::lab::instances::runner::Runner;
 use crate::lab::report::secrets;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,8 +17,6 @@ use tokio::sync::{Notify, watch};
 
 /// Output lines longer than this are split.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// The maximum number of output lines that the history keeps.
-const LINES_MAX: usize = 200_000;
 const COLUMNS_MAX: usize = 200;
 
 pub struct Stage {
@@ -37,6 +36,8 @@ pub struct Stage {
     pub listening: watch::Sender<Vec<bool>>,
     /// Cuts the pause between two reads short, while the run waits for their result.
     pub hurry: Notify,
+    /// Runs the probes on this host.
+    pub runner: Runner,
     history: Mutex<History>,
     callers: Mutex<Callers>,
 }
@@ -46,8 +47,6 @@ pub struct Stage {
 pub struct Callers {
     /// The processes of each running instance that the lab has started as a command.
     pub launches: BTreeMap<InstanceId, Launch>,
-    /// The process groups of the running probe scripts.
-    pub probes: BTreeSet<i32>,
     /// For each connection by which a gateway reaches the proxy, its index in `Etcd::processes`.
     pub origins: BTreeMap<SocketAddr, usize>,
 }
@@ -67,6 +66,7 @@ impl Stage {
             active: watch::Sender::new(Vec::new()),
             listening: watch::Sender::new(vec![false; size]),
             hurry: Notify::new(),
+            runner: Runner::default(),
             history: Mutex::new(history),
             callers: Mutex::default(),
         }
@@ -74,6 +74,10 @@ impl Stage {
 
     pub fn now(&self) -> Ms {
         self.began.elapsed().as_millis() as Ms
+    }
+
+    pub fn instant(&self, at: Ms) -> tokio::time::Instant {
+        (self.began + Duration::from_millis(at)).into()
     }
 
     pub fn history(&self) -> MutexGuard<'_, History> {
@@ -134,10 +138,7 @@ impl Stage {
             {
                 let text = secrets::redact(&String::from_utf8_lossy(&line));
                 let shown = label.clone() + &printable(&text);
-                let mut history = stage.history();
-                history.output.keep_latest(LINES_MAX);
-                history.output.push((stage.now(), shown));
-                drop(history);
+                stage.history().add_output(stage.now(), shown);
                 if let Some(echo) = &mut echo {
                     echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
                 }
@@ -147,14 +148,18 @@ impl Stage {
     }
 }
 
-/// The beginning of `line`, without secrets, colours and other control characters.
-pub fn printable(line: &str) -> String {
+/// `line` without secrets, colours and other control characters.
+pub fn plain(line: &str) -> String {
     let mut parts = line.trim_end().split("\u{1b}[");
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
     let all = first.into_iter().chain(rest).flat_map(str::chars);
-    let plain: String = all.map(|c| if c.is_control() { ' ' } else { c }).collect();
-    secrets::redact(&plain).chars().take(COLUMNS_MAX).collect()
+    secrets::redact(&all.map(|c| if c.is_control() { ' ' } else { c }).collect::<String>())
+}
+
+/// The beginning of the [`plain`] `line`.
+pub fn printable(line: &str) -> String {
+    plain(line).chars().take(COLUMNS_MAX).collect()
 }
 
 #[cfg(test)]

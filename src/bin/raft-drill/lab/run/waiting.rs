@@ -7,12 +7,14 @@ use crate::lab::etcd::rules::backoff_end;
 use crate::lab::history::{History, Ms};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// After the last fault, a run continues for the recovery timeout plus this margin.
 pub const AFTERMATH: Ms = 1500;
 /// How often to poll the history. Polling is needed because elapsed time alone can end a wait.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// The lab rests this many times as long as a review took, because a long history takes long.
+const REST_FACTOR: u32 = 10;
 /// A wait for recovery ends after this wall-clock time plus five recovery timeouts. The recovery
 /// timeout alone is no bound, because it advances only while the cluster is available.
 const RECOVERY_MAX: Ms = 180_000;
@@ -29,9 +31,11 @@ async fn settle(
     is_pending: impl Fn(&History) -> bool + Copy + Send + 'static,
 ) -> Result<(), String> {
     let settled = async {
+        let mut began = Instant::now();
         while stage.review(is_pending).await {
             stage.hurry.notify_waiters();
-            sleep(REVIEW_INTERVAL).await;
+            sleep(REVIEW_INTERVAL.max(REST_FACTOR * began.elapsed())).await;
+            began = Instant::now();
         }
     };
     let late =

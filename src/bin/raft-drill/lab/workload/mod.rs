@@ -1,36 +1,40 @@
-//! The probes of a run: each `probe` of `--ready` and `--leads`, and the workload, which stores
-//! numbers through `--write` and lists them through `--read`.
+//! The probes of a run. The `prober` runs each `probe`, and polls `--ready` and `--leads`. The
+//! workload stores numbers through `--write` or `--writer`, and lists them through `--read`, at a
+//! `pace` that the service and the lab can keep.
 
 mod numbers;
+mod pace;
 pub mod probe;
-mod request;
+pub mod prober;
 
-use crate::lab::history::{Entry, InstanceId, Listing, Ms, Number, Read, Refusal};
+use crate::lab::history::{Answer, Entry, InstanceId, Listing, Ms, Number, Read, Refusal};
 use crate::lab::report::secrets;
-use crate::lab::workload::probe::{Probe, Prober};
-use http::Method;
+use crate::lab::run::stage::printable;
+use pace::{ReadCost, Window};
+use probe::Probe;
+use prober::{Attempt, Prober, Purpose};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 use tokio::sync::{RwLock, RwLockWriteGuard};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const INTERVAL: Duration = Duration::from_millis(100);
-/// The next write waits this long for the previous one. Without that wait, hanging writes would use
-/// up the connections of a database.
-const OVERTAKE_AFTER: Duration = Duration::from_millis(500);
+/// The writes a second for each instance, unless `--write-rate` says otherwise.
+const USUAL_RATE: f64 = 10.0;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A write whose outcome is still open after this time is given up.
 const WRITE_WITHIN: Ms = 10_000;
+/// The writes make up for at most this much lost time, so that no burst follows a pause.
+const CATCH_UP_MAX: Duration = Duration::from_millis(50);
 const READ_INTERVAL: Duration = Duration::from_millis(400);
-/// The timeout of a read until the first success, which shows how long a read takes.
-const FIRST_READ_WITHIN: Ms = 60_000;
-/// The timeout of a later read, besides four times its usual duration.
-const READ_WITHIN: Ms = 10_000;
 
 pub struct Workload {
     prober: Arc<Prober>,
     write: Probe,
+    /// The writes a second for each instance.
+    rate: f64,
     /// The highest number that has been sent, or that the store had from an earlier run.
     highest: AtomicU64,
     pending_writes: AtomicUsize,
@@ -45,9 +49,18 @@ impl Workload {
     /// Writes to each instance until the end of the run, and reads from each until `stop`.
     pub fn start(prober: Arc<Prober>, write: Probe, read: Option<&Probe>) -> Arc<Self> {
         let instances = prober.launcher.stage.history().instances.len();
+        let rate = prober.launcher.stage.history().course.write_rate.unwrap_or(USUAL_RATE);
         let (highest, pending_writes, knows_store, gate, is_over) = Default::default();
-        let workload =
-            Arc::new(Self { prober, write, highest, pending_writes, knows_store, gate, is_over });
+        let workload = Arc::new(Self {
+            prober,
+            write,
+            rate,
+            highest,
+            pending_writes,
+            knows_store,
+            gate,
+            is_over,
+        });
         for id in (0..instances).map(InstanceId::from_index) {
             tokio::spawn(workload.clone().keep_writing(id));
             if let Some(read) = read {
@@ -60,7 +73,7 @@ impl Workload {
     /// Waits until the last writes of a run that has ended have their outcome.
     pub async fn drain(&self) {
         while self.pending_writes.load(Relaxed) > 0 {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -70,45 +83,81 @@ impl Workload {
     }
 
     async fn keep_writing(self: Arc<Self>, id: InstanceId) {
-        let stage = &self.prober.launcher.stage;
+        let (stage, interval) =
+            (&self.prober.launcher.stage, Duration::from_secs_f64(1.0 / self.rate));
+        let (mut window, mut writes) = (Window::new(self.rate), JoinSet::new());
+        let mut due = Instant::now();
         loop {
+            let start = due.max(stage.instant(window.opens_at())).max(Instant::now());
+            tokio::select! {
+                biased;
+                Some(write) = writes.join_next() => {
+                    match write.expect("a write does not panic") {
+                        Ended::One(number) => window.end(number),
+                        Ended::Until(number) => window.end_until(number),
+                    }
+                    continue;
+                }
+                // Even a timer that is due waits for the next millisecond.
+                () = async { if start > Instant::now() { sleep_until(start).await } } => {}
+            }
+            let late = start.elapsed().as_millis() as Ms;
+            stage.history().add_delay(id, stage.now().saturating_sub(late)..stage.now());
             drop(self.gate.read().await);
             if stage.history().end != 0 || !stage.history().admits(size_of::<Entry>()) {
-                return;
+                return writes.detach_all();
             }
-            let next = Instant::now() + self.write.interval(&self.prober, INTERVAL);
             let number = self.highest.fetch_add(1, Relaxed) + 1;
             self.pending_writes.fetch_add(1, Relaxed);
-            timeout(OVERTAKE_AFTER, tokio::spawn(self.clone().write(id, number))).await.ok();
-            sleep_until(next).await;
+            window.begin(number, stage.now());
+            writes.spawn(self.clone().write(id, number));
+            due = (due + interval).max(Instant::now() + interval - CATCH_UP_MAX);
         }
     }
 
-    async fn write(self: Arc<Self>, instance: InstanceId, number: Number) {
-        let (prober, stage) = (&self.prober, &self.prober.launcher.stage);
-        let sent = stage.now();
-        let outcome =
-            self.write.call(prober, instance, Method::POST, Some(number), WRITE_WITHIN).await;
-        let (ended, is_acknowledged) = (stage.now(), outcome.is_ok());
-        let ledger = &mut stage.history().ledger;
-        ledger.entries.push(Entry { number, instance, sent, ended, is_acknowledged });
-        ledger.refusals.extend(outcome.err().map(|why| (instance, secrets::redact(&why))));
+    async fn write(self: Arc<Self>, instance: InstanceId, number: Number) -> Ended {
+        let (prober, purpose) = (&self.prober, Purpose::Write(number));
+        let attempt = prober.attempt(&self.write, instance, purpose, WRITE_WITHIN).await;
+        let Attempt { time, outcome, .. } = &attempt;
+        let (ended, is_acknowledged) = (time.end, outcome.answer == Answer::Yes);
+        let mut history = prober.launcher.stage.history();
+        for late in &outcome.late {
+            let (number, sent) = (late.number, ended.saturating_sub(late.took));
+            history.ledger.entries.push(Entry {
+                number,
+                instance,
+                sent,
+                ended,
+                is_acknowledged: true,
+            });
+        }
+        let sent = time.start;
+        history.ledger.entries.push(Entry { number, instance, sent, ended, is_acknowledged });
+        history.ledger.refusals.extend((!is_acknowledged).then(|| (instance, outcome.describe())));
+        history.add_delay(instance, attempt.own_time(0));
+        for line in &outcome.lines {
+            let line = format!("writer for {}: {}", history.name_of(instance), printable(line));
+            history.add_output(ended, line);
+        }
         self.pending_writes.fetch_sub(1, Relaxed);
+        match self.write {
+            Probe::Writer(_) if is_acknowledged => Ended::Until(number),
+            _ => Ended::One(number),
+        }
     }
 
     async fn keep_reading(self: Arc<Self>, probe: Probe, instance: InstanceId, instances: usize) {
         let stage = &self.prober.launcher.stage;
-        let (mut list, mut pace) = (Arc::new(Vec::new()), Pace::default());
+        let (mut list, mut cost) = (Arc::new(Vec::new()), ReadCost::default());
         loop {
             let gate = self.await_turn(instance).await;
-            let began = stage.now();
-            let output =
-                probe.call(&self.prober, instance, Method::GET, None, pace.timeout()).await;
-            let (ended, previous) = (stage.now(), list.clone());
-            let compared = tokio::task::spawn_blocking(move || compare(output, &previous)).await;
+            let attempt =
+                self.prober.attempt(&probe, instance, Purpose::Read, cost.timeout()).await;
+            let (began, ended, previous) = (attempt.time.start, attempt.time.end, list.clone());
+            let compared = tokio::task::spawn_blocking(move || compare(&attempt, &previous)).await;
             let result = compared.expect("parsing does not panic").map(|(fresh, listing)| {
                 list = Arc::new(fresh);
-                pace.learn(stage.now() - began);
+                cost.learn(stage.now() - began, list.len());
                 listing
             });
             if gate.is_some() && result.is_ok() {
@@ -131,11 +180,9 @@ impl Workload {
                 ended: ended.max(latest),
                 result,
             });
-            let interval = probe.interval(&self.prober, READ_INTERVAL);
-            sleep(interval).await;
-            timeout(pace.pause(instances).saturating_sub(interval), stage.hurry.notified())
-                .await
-                .ok();
+            sleep(READ_INTERVAL).await;
+            let rest = cost.pause(instances).saturating_sub(READ_INTERVAL);
+            timeout(rest, stage.hurry.notified()).await.ok();
         }
     }
 
@@ -148,7 +195,7 @@ impl Workload {
                 let gate = self.gate.write().await;
                 return (!self.knows_store.load(Relaxed)).then_some(gate);
             }
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         None
     }
@@ -162,42 +209,21 @@ impl Workload {
     }
 }
 
-/// The list in the `output` of a read, and how it differs from the `previous` one.
-fn compare(
-    output: Result<Vec<u8>, String>,
-    previous: &[Number],
-) -> Result<(Vec<Number>, Listing), Refusal> {
-    let refusal =
-        |is_malformed| move |why: String| Refusal { wording: secrets::redact(&why), is_malformed };
-    let list = numbers::parse(&output.map_err(refusal(false))?).map_err(refusal(true))?;
+/// The writes that no longer hold up the next.
+enum Ended {
+    One(Number),
+    Until(Number),
+}
+
+/// The list that a `read` has printed, and how it differs from the `previous` one.
+fn compare(read: &Attempt, previous: &[Number]) -> Result<(Vec<Number>, Listing), Refusal> {
+    if read.outcome.answer != Answer::Yes {
+        return Err(Refusal { wording: read.outcome.describe(), is_malformed: false });
+    }
+    let malformed = |why: String| Refusal { wording: secrets::redact(&why), is_malformed: true };
+    let list = numbers::parse(&read.outcome.output).map_err(malformed)?;
     let listing = Listing::between(previous, &list);
     Ok((list, listing))
-}
-
-/// The durations of an instance's latest two successful reads.
-#[derive(Default)]
-struct Pace {
-    latest: Option<Ms>,
-    previous: Ms,
-}
-
-impl Pace {
-    fn learn(&mut self, took: Ms) {
-        self.previous = self.latest.replace(took).unwrap_or_default();
-    }
-
-    fn timeout(&self) -> Ms {
-        self.latest
-            .map_or(FIRST_READ_WITHIN, |took| (READ_WITHIN + 4 * took).min(FIRST_READ_WITHIN))
-    }
-
-    /// All `instances` together are read for less than half of the time, however long the list is.
-    /// One slow read counts for nothing, because a fault may have held it up.
-    fn pause(&self, instances: usize) -> Duration {
-        Duration::from_millis(
-            2 * instances as Ms * self.previous.min(self.latest.unwrap_or_default()),
-        )
-    }
 }
 
 #[cfg(test)]
@@ -212,7 +238,7 @@ mod tests {
         let script = |text: &str| format!("cd $DIR; {text}").parse().unwrap();
         Workload::start(prober.clone(), script(write), Some(&script(read)));
         while !awaited(&prober.launcher.stage.history().ledger) {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         prober.launcher.stage.history().ledger.clone()
     }
@@ -248,13 +274,17 @@ mod tests {
         assert_eq!(ledger.reads[0].result, Err(Refusal { wording, is_malformed: false }));
     }
 
-    #[test]
-    fn reads_pause_for_longer_as_the_list_grows_but_not_after_one_slow_read() {
-        let mut pace = Pace::default();
-        let pauses = [10, 10, 30_000, 1000, 1000].map(|took| {
-            pace.learn(took);
-            pace.pause(3).as_millis()
-        });
-        assert_eq!(pauses, [0, 60, 60, 6000, 6000]);
+    #[tokio::test]
+    async fn writer_gets_each_number_and_its_other_lines_are_kept() {
+        let prober = Arc::new(Prober::sample(Vec::new()));
+        let script = "echo for $LAB_INSTANCE; while read n; do test $n = 2 || echo $n; done";
+        Workload::start(prober.clone(), Probe::writer(script).unwrap(), None);
+        let history = || prober.launcher.stage.history();
+        while history().ledger.acknowledged(0).count() < 3 {
+            sleep(POLL_INTERVAL).await;
+        }
+        let history = history();
+        assert!(history.ledger.acknowledged(0).map(|entry| entry.number).take(3).eq([1, 3, 4]));
+        assert_eq!(history.output[0].1, "writer for the application: for 1");
     }
 }

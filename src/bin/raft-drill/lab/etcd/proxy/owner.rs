@@ -39,7 +39,7 @@ impl Candidates {
         Self {
             known: running.filter_map(|process| process.pid).collect(),
             has_found_any: history.etcd.processes.iter().any(|process| process.pid.is_some()),
-            probes: callers.probes.clone(),
+            probes: stage.runner.groups(),
             roster: history.roster,
             launches: callers.launches.clone(),
         }

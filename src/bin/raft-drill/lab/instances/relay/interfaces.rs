@@ -3,9 +3,13 @@
 //! An isolated interface loses all packets, as if its cable were pulled. It has another hardware
 //! address, so the kernel discards the frames that arrive. It also has ARP off, so the kernel
 //! addresses each outgoing frame to the interface itself. Addresses, routes and names stay, and the
-//! kernel needs no packet filter (ADR 55).
+//! kernel needs no packet filter (ADR 55). Two interfaces that have pinned each other's hardware
+//! addresses still reach each other.
 
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 use std::path::Path;
+use std::str::FromStr;
 use std::{fs, io};
 
 const INTERFACES: &str = "/sys/class/net";
@@ -22,6 +26,80 @@ const IFLA_AF_SPEC: u16 = 26;
 const AF_INET: u16 = 2;
 const IFLA_INET_CONF: u16 = 1;
 const IPV4_DEVCONF_RP_FILTER: u16 = 8;
+const NDA_DST: u16 = 1;
+const NDA_LLADDR: u16 = 2;
+
+/// The kind and the flags of a netlink message.
+#[derive(Clone, Copy)]
+struct Verb {
+    kind: u16,
+    flags: u16,
+}
+
+const SET_LINK: Verb = Verb { kind: 19, flags: 0 };
+/// The flags create the entry, or replace it.
+const NEW_NEIGHBOUR: Verb = Verb { kind: 28, flags: 0x500 };
+const DELETE_NEIGHBOUR: Verb = Verb { kind: 29, flags: 0 };
+
+/// An Ethernet address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hardware([u8; 6]);
+
+impl Hardware {
+    /// The address during an isolation, or from that one the usual address.
+    pub fn flipped(mut self) -> Self {
+        self.0[0] ^= ISOLATION_BIT;
+        self
+    }
+}
+
+impl FromStr for Hardware {
+    type Err = io::Error;
+
+    fn from_str(text: &str) -> io::Result<Self> {
+        let bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16));
+        let bytes = bytes.collect::<Result<Vec<u8>, _>>().map_err(io::Error::other)?;
+        bytes[..].try_into().map(Self).map_err(io::Error::other)
+    }
+}
+
+/// Another interface on the link of an own one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Neighbour {
+    /// The present address of the own interface.
+    pub via: Hardware,
+    pub address: IpAddr,
+    pub hardware: Hardware,
+}
+
+/// Sends to `neighbour` without ARP, until the own interface changes its hardware address.
+pub fn pin(neighbour: &Neighbour) -> io::Result<()> {
+    set_neighbour(NEW_NEIGHBOUR, neighbour)
+}
+
+pub fn unpin(neighbour: &Neighbour) -> io::Result<()> {
+    set_neighbour(DELETE_NEIGHBOUR, neighbour)
+}
+
+fn set_neighbour(verb: Verb, Neighbour { via, address, hardware }: &Neighbour) -> io::Result<()> {
+    const AF_INET6: u16 = 10;
+    const NUD_PERMANENT: u16 = 0x80;
+    let mut folders = fs::read_dir(INTERFACES)?.flatten().map(|entry| entry.path());
+    let own = folders.find(|folder| hardware_of(folder).is_ok_and(|it| it == *via));
+    let (family, octets) = match address {
+        IpAddr::V4(address) => (AF_INET, address.octets().to_vec()),
+        IpAddr::V6(address) => (AF_INET6, address.octets().to_vec()),
+    };
+    let message = [
+        &[family as u8, 0, 0, 0][..],
+        &index_of(&own.ok_or(io::ErrorKind::AddrNotAvailable)?)?.to_ne_bytes(),
+        &NUD_PERMANENT.to_ne_bytes(),
+        &[0; 2],
+        &encoded(NDA_DST, &octets),
+        &encoded(NDA_LLADDR, &hardware.0),
+    ];
+    tell_kernel(verb, &message.concat())
+}
 
 /// Isolates all Ethernet interfaces, or undoes that. Needs `CAP_NET_ADMIN`.
 pub fn set_isolated(is_isolated: bool) -> io::Result<()> {
@@ -35,11 +113,7 @@ pub fn set_isolated(is_isolated: bool) -> io::Result<()> {
         if (flags.map_err(io::Error::other)? & NO_ARP != 0) == is_isolated {
             continue;
         }
-        let text = attribute(&folder, "address")?;
-        let bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16));
-        let bytes = bytes.collect::<Result<Vec<u8>, _>>().map_err(io::Error::other)?;
-        let mut address: [u8; 6] = bytes[..].try_into().map_err(io::Error::other)?;
-        address[0] ^= ISOLATION_BIT;
+        let Hardware(address) = hardware_of(&folder)?.flipped();
         let no_arp = if is_isolated { NO_ARP } else { 0 };
         set_link(
             &folder,
@@ -78,27 +152,42 @@ fn attribute(interface: &Path, name: &str) -> io::Result<String> {
     Ok(fs::read_to_string(interface.join(name))?.trim().to_owned())
 }
 
-/// Sets `flags` and `attributes` of the interface with this folder. See `rtnetlink(7)`.
-#[cfg(target_os = "linux")]
-fn set_link(interface: &Path, flags: Flags, attributes: &[u8]) -> io::Result<()> {
-    use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
-    const HEAD_BYTES: usize = 32;
-    const RTM_SETLINK: u16 = 19;
-    const NLM_F_REQUEST_AND_ACK: u16 = 5;
+fn hardware_of(interface: &Path) -> io::Result<Hardware> {
+    attribute(interface, "address")?.parse()
+}
 
-    let index: u32 = attribute(interface, "ifindex")?.parse().map_err(io::Error::other)?;
-    let length = u32::try_from(HEAD_BYTES + attributes.len()).map_err(io::Error::other)?;
-    let (sequence_and_port, any_family_and_type) = ([0; 8], [0; 4]);
-    let request = [
-        &length.to_ne_bytes()[..],
-        &RTM_SETLINK.to_ne_bytes(),
-        &NLM_F_REQUEST_AND_ACK.to_ne_bytes(),
-        &sequence_and_port,
-        &any_family_and_type,
-        &index.to_ne_bytes(),
+fn index_of(interface: &Path) -> io::Result<u32> {
+    attribute(interface, "ifindex")?.parse().map_err(io::Error::other)
+}
+
+/// Sets `flags` and `attributes` of the interface with this folder.
+fn set_link(interface: &Path, flags: Flags, attributes: &[u8]) -> io::Result<()> {
+    let any_family_and_type = [0; 4];
+    let message = [
+        &any_family_and_type[..],
+        &index_of(interface)?.to_ne_bytes(),
         &flags.values.to_ne_bytes(),
         &flags.mask.to_ne_bytes(),
         attributes,
+    ];
+    tell_kernel(SET_LINK, &message.concat())
+}
+
+/// See `rtnetlink(7)`.
+#[cfg(target_os = "linux")]
+fn tell_kernel(verb: Verb, message: &[u8]) -> io::Result<()> {
+    use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+    const HEAD_BYTES: usize = 16;
+    const NLM_F_REQUEST_AND_ACK: u16 = 5;
+
+    let length = u32::try_from(HEAD_BYTES + message.len()).map_err(io::Error::other)?;
+    let sequence_and_port = [0; 8];
+    let request = [
+        &length.to_ne_bytes()[..],
+        &verb.kind.to_ne_bytes(),
+        &(verb.flags | NLM_F_REQUEST_AND_ACK).to_ne_bytes(),
+        &sequence_and_port,
+        message,
     ];
     let kernel =
         net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
@@ -114,6 +203,6 @@ fn set_link(interface: &Path, flags: Flags, attributes: &[u8]) -> io::Result<()>
 }
 
 #[cfg(not(target_os = "linux"))]
-fn set_link(_: &Path, _: Flags, _: &[u8]) -> io::Result<()> {
+fn tell_kernel(_: Verb, _: &[u8]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }

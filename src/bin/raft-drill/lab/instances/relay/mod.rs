@@ -1,14 +1,16 @@
-//! `raft-drill lab relay`: the lab's agent in a container's network, or on docker's host.
+//! `raft-drill lab relay`: the lab's agent in a container, in its network, or on docker's host.
 //!
 //! The lab may run where no container's address is reachable, and it publishes no port. So the
-//! relay carries connections over its standard input and output, each as one HTTP/2 stream. The
-//! relay exits at the end of its input, and so with the lab.
+//! relay carries connections and probes over its standard input and output, each as one HTTP/2
+//! stream. The relay exits at the end of its input, and so with the lab.
 
 mod freezer;
 mod interfaces;
+mod reaper;
 mod splice;
 mod tunnel;
 
+use crate::lab::instances::runner::Runner;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
@@ -17,16 +19,32 @@ use splice::{CONNECTION_WINDOW, STREAM_WINDOW};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::unix::pipe;
 use tokio::net::{TcpListener, TcpStream};
 use tunnel::{ORDER, Order, PEER, REASON};
 
 pub use freezer::Tree;
+pub use interfaces::{Hardware, Neighbour};
+pub use reaper::reap_for;
 pub use splice::Pipe;
 pub use tunnel::Tunnel;
 
 type Listeners = BTreeMap<u16, TcpListener>;
+
+struct Relay {
+    listeners: Listeners,
+    runner: Runner,
+}
+
+/// What an order has asked for.
+enum Reply {
+    Nothing,
+    Connection(TcpStream),
+    Body(Vec<u8>),
+}
 
 /// Listens on `ports`, and obeys the lab until the end of the standard input.
 pub async fn main(ports: &[u16]) -> Result<(), String> {
@@ -38,8 +56,18 @@ pub async fn main(ports: &[u16]) -> Result<(), String> {
         };
         listeners.insert(port, listener.map_err(|why| format!("cannot listen on {port}: {why}"))?);
     }
-    let lab = tokio::io::join(tokio::io::stdin(), tokio::io::stdout());
+    let lab = standard_streams().map_err(|why| format!("the relay needs two pipes: {why}"))?;
     serve(lab, listeners).await.map_err(|why| format!("the tunnel to the lab broke: {why}"))
+}
+
+/// Unlike tokio's own standard streams, these wake no second thread for each message.
+fn standard_streams() -> io::Result<impl AsyncRead + AsyncWrite + Unpin> {
+    let own = |stream: &dyn AsFd| -> io::Result<_> {
+        rustix::io::ioctl_fionbio(stream, true)?;
+        stream.as_fd().try_clone_to_owned()
+    };
+    let input = pipe::Receiver::from_owned_fd_unchecked(own(&io::stdin())?)?;
+    Ok(tokio::io::join(input, pipe::Sender::from_owned_fd_unchecked(own(&io::stdout())?)?))
 }
 
 async fn serve(
@@ -54,9 +82,9 @@ async fn serve(
         .max_local_error_reset_streams(None)
         .handshake(lab)
         .await?;
-    let listeners = Arc::new(listeners);
+    let relay = Arc::new(Relay { listeners, runner: Runner::default() });
     while let Some((request, responder)) = connection.accept().await.transpose()? {
-        tokio::spawn(answer(request, responder, listeners.clone()));
+        tokio::spawn(answer(request, responder, relay.clone()));
     }
     Ok(())
 }
@@ -64,47 +92,63 @@ async fn serve(
 async fn answer(
     request: Request<RecvStream>,
     mut responder: SendResponse<Bytes>,
-    listeners: Arc<Listeners>,
+    relay: Arc<Relay>,
 ) -> Option<()> {
     let order = serde_json::from_slice(request.headers().get(ORDER)?.as_bytes());
     let obeyed = tokio::select! {
-        obeyed = async { obey(order?, &listeners).await } => obeyed,
+        obeyed = async { obey(order?, &relay).await } => obeyed,
         _ = std::future::poll_fn(|context| responder.poll_reset(context)) => return None,
     };
-    let peer = obeyed.iter().flatten().find_map(|stream| stream.peer_addr().ok());
-    let response = match (&obeyed, peer) {
-        (Err(why), _) => Response::builder()
+    let response = match &obeyed {
+        Err(why) => Response::builder()
             .status(StatusCode::BAD_GATEWAY)
             .header(REASON, why.to_string().escape_default().to_string()),
-        (Ok(_), Some(peer)) => Response::builder().header(PEER, peer.ip().to_string()),
-        (Ok(_), None) => Response::builder(),
+        Ok(Reply::Connection(stream)) if let Ok(peer) = stream.peer_addr() => {
+            Response::builder().header(PEER, peer.ip().to_string())
+        }
+        Ok(_) => Response::builder(),
     };
-    let stream = obeyed.ok().flatten();
-    let sender = responder.send_response(response.body(()).ok()?, stream.is_none()).ok()?;
-    Pipe { sender, receiver: request.into_body() }.splice(stream?).await;
+    let reply = obeyed.unwrap_or(Reply::Nothing);
+    let is_whole = matches!(reply, Reply::Nothing);
+    let mut sender = responder.send_response(response.body(()).ok()?, is_whole).ok()?;
+    match reply {
+        Reply::Nothing => {}
+        Reply::Body(body) => sender.send_data(body.into(), true).ok()?,
+        Reply::Connection(stream) => {
+            Pipe { sender, receiver: request.into_body() }.splice(stream).await;
+        }
+    }
     Some(())
 }
 
-/// Carries `order` out, and returns the connection that it has asked for.
-async fn obey(order: Order, listeners: &Listeners) -> io::Result<Option<TcpStream>> {
+async fn obey(order: Order, relay: &Relay) -> io::Result<Reply> {
     match order {
-        Order::Greet => Ok(None),
+        Order::Greet => {}
         Order::Accept { port } => {
-            let listener = listeners.get(&port).ok_or(io::ErrorKind::AddrNotAvailable)?;
-            Ok(Some(listener.accept().await?.0))
+            let listener = relay.listeners.get(&port).ok_or(io::ErrorKind::AddrNotAvailable)?;
+            return Ok(Reply::Connection(listener.accept().await?.0));
         }
-        Order::Dial { host, port } => TcpStream::connect((host, port)).await.map(Some),
-        Order::Isolate => interfaces::set_isolated(true).map(|()| None),
-        Order::Rejoin => interfaces::set_isolated(false).map(|()| None),
-        Order::CloseBridge { name } => interfaces::close_bridge(&name).map(|()| None),
-        Order::Freeze(tree) => tree.freeze().map(|()| None),
-        Order::Thaw(tree) => tree.thaw().map(|()| None),
+        Order::Run(job) => {
+            let outcome = relay.runner.run(&job).await;
+            let head = serde_json::to_vec(&outcome)?;
+            return Ok(Reply::Body([&head[..], b"\n", &outcome.output].concat()));
+        }
+        Order::Isolate => interfaces::set_isolated(true)?,
+        Order::Rejoin => interfaces::set_isolated(false)?,
+        Order::Pin(neighbour) => interfaces::pin(&neighbour)?,
+        Order::Unpin(neighbour) => interfaces::unpin(&neighbour)?,
+        Order::CloseBridge { name } => interfaces::close_bridge(&name)?,
+        Order::Freeze(tree) => tree.freeze()?,
+        Order::Thaw(tree) => tree.thaw()?,
     }
+    Ok(Reply::Nothing)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lab::history::Answer;
+    use crate::lab::instances::runner::{Job, Program, Request, Task};
     use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -168,11 +212,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failed_dial_names_its_cause() {
-        let (tunnel, port) = tunnel().await;
-        assert!(tunnel.dial("127.0.0.1", port).await.is_ok());
+    async fn command_runs_behind_the_tunnel_and_its_long_output_arrives_whole() {
+        let words = ["sh", "-c", "echo \"$A\"; seq 200000"].map(str::to_owned).into();
+        let task = Task::Command(Program::new(words, &[("A", "ä\x7f\n".to_owned())]));
+        let outcome = tunnel().await.0.run(Job { task, within: 60_000, needs_output: true }).await;
+        let output = String::from_utf8(outcome.unwrap().output).unwrap();
+        assert!(output.starts_with("ä\x7f\n\n1\n") && output.ends_with("\n200000\n"));
+    }
+
+    #[tokio::test]
+    async fn request_tries_each_of_its_hosts_and_a_failure_names_its_cause() {
+        let (tunnel, _) = tunnel().await;
+        let request = async |port: u16| {
+            let hosts = ["::1", "127.0.0.1"].map(str::to_owned).into();
+            let request = Request { url: format!("http://absent:{port}/"), number: None, hosts };
+            let job = Job { task: Task::Request(request), within: 60_000, needs_output: false };
+            tunnel.run(job).await.unwrap()
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let site = axum::Router::new().fallback(async || "");
+        tokio::spawn(axum::serve(listener, site).into_future());
+        assert_eq!(request(port).await.answer, Answer::Yes);
         let closed = crate::shared::cluster::port::Port::free(1).unwrap();
-        let why = tunnel.dial("127.0.0.1", closed[0].number()).await.err().unwrap();
-        assert!(why.contains("refused"), "{why}");
+        let failure = request(closed[0].number()).await;
+        assert!(failure.wording.contains("os error"), "{failure:?}");
     }
 }

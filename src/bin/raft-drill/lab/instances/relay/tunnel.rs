@@ -1,7 +1,9 @@
 //! The lab's end of the connection to a relay.
 
 use super::freezer::Tree;
+use super::interfaces::Neighbour;
 use super::splice::{CONNECTION_WINDOW, Pipe, STREAM_WINDOW};
+use crate::lab::instances::runner::{Job, Outcome};
 use crate::shared::docker;
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -32,12 +34,12 @@ pub enum Order {
     Accept {
         port: u16,
     },
-    Dial {
-        host: String,
-        port: u16,
-    },
+    /// Answer with the outcome as a line of JSON, and then with the job's output.
+    Run(Job),
     Isolate,
     Rejoin,
+    Pin(Neighbour),
+    Unpin(Neighbour),
     CloseBridge {
         name: String,
     },
@@ -95,12 +97,14 @@ impl Tunnel {
     }
 
     async fn ask(&self, order: &Order) -> Result<(Pipe, Option<IpAddr>), String> {
-        let broken = |why: h2::Error| format!("the lab's relay is gone: {why}");
+        let has_body = matches!(order, Order::Accept { .. });
         let order = serde_json::to_string(order).expect("an order always serializes");
+        // A header takes all bytes of JSON but DEL.
+        let order = order.replace('\x7f', "\\u007f").into_bytes();
         let request = Request::post("http://relay/").header(ORDER, order).body(());
         let request = request.map_err(|why| why.to_string())?;
         let mut requests = self.0.clone().ready().await.map_err(broken)?;
-        let (response, sender) = requests.send_request(request, false).map_err(broken)?;
+        let (response, sender) = requests.send_request(request, !has_body).map_err(broken)?;
         let (head, receiver) = response.await.map_err(broken)?.into_parts();
         let header = |name| head.headers.get(name)?.to_str().ok();
         if !head.status.is_success() {
@@ -116,14 +120,32 @@ impl Tunnel {
         self.ask(&Order::Accept { port }).await
     }
 
-    /// A connection from the relay's network.
-    pub async fn dial(&self, host: &str, port: u16) -> Result<Pipe, String> {
-        self.ask(&Order::Dial { host: host.to_owned(), port }).await.map(|(pipe, _)| pipe)
+    /// Has the relay's runner do `job`. Dropping the future ends the job.
+    pub async fn run(&self, job: Job) -> Result<Outcome, String> {
+        let (Pipe { mut receiver, .. }, _) = self.ask(&Order::Run(job)).await?;
+        let mut body = Vec::new();
+        while let Some(bytes) = receiver.data().await.transpose().map_err(broken)? {
+            receiver.flow_control().release_capacity(bytes.len()).map_err(broken)?;
+            body.extend(bytes);
+        }
+        let end = body.iter().position(|byte| *byte == b'\n').ok_or("the relay sent no outcome")?;
+        let output = body.split_off(end + 1);
+        Ok(Outcome { output, ..serde_json::from_slice(&body).map_err(|why| why.to_string())? })
     }
 
     /// Cuts the relay's network off from all others. Connections within that network go on.
     pub async fn isolate(&self) -> Result<(), String> {
         self.ask(&Order::Isolate).await.map(drop)
+    }
+
+    /// Makes the relay's network send to `neighbour` without ARP.
+    pub async fn pin(&self, neighbour: Neighbour) -> Result<(), String> {
+        self.ask(&Order::Pin(neighbour)).await.map(drop)
+    }
+
+    /// Undoes [`pin`](Self::pin).
+    pub async fn unpin(&self, neighbour: Neighbour) -> Result<(), String> {
+        self.ask(&Order::Unpin(neighbour)).await.map(drop)
     }
 
     /// Keeps the broadcasts on the bridge `name` from the relay's host.
@@ -145,4 +167,9 @@ impl Tunnel {
     pub async fn thaw(&self, tree: Tree) -> Result<(), String> {
         self.ask(&Order::Thaw(tree)).await.map(drop)
     }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+fn broken(why: h2::Error) -> String {
+    format!("the lab's relay is gone: {why}")
 }
