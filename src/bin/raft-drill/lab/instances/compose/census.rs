@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// A container of the project, other than a gateway.
+#[derive(Clone)]
 pub struct Container {
     pub instance: Option<InstanceId>,
     pub latest: Inspection,
@@ -38,6 +39,18 @@ impl Census {
         container.map(|container| &container.latest)
     }
 
+    pub fn instance_of(&self, container: &str) -> Option<InstanceId> {
+        self.containers.iter().find(|it| it.latest.id == container)?.instance
+    }
+
+    /// The first container of each of the `services`.
+    pub fn firsts_of(&self, services: &[String]) -> impl Iterator<Item = &Inspection> {
+        services.iter().filter_map(|service| {
+            let all = self.containers.iter().map(|container| &container.latest);
+            all.filter(|it| it.replica.service == *service).min_by_key(|it| it.replica.number)
+        })
+    }
+
     /// Records a `fresh` report on the container at `index`, and returns whether the container has
     /// started since the previous report. A short life may lie wholly between two reports.
     pub fn update(
@@ -66,7 +79,8 @@ impl Census {
     /// The process of the running container that has the address `ip`.
     pub fn process_at(&mut self, ip: IpAddr, history: &mut History, now: Ms) -> Option<usize> {
         let Container { instance, latest, process } = self.containers.iter_mut().find(|found| {
-            found.latest.status == Status::Alive && found.latest.addresses.contains(&ip)
+            found.latest.status == Status::Alive
+                && found.latest.links.iter().any(|it| it.address == ip)
         })?;
         if process.is_none() {
             // The process id gives each life of a container a name of its own.

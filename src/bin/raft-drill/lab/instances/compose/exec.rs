@@ -1,110 +1,97 @@
-//! Runs the user's commands inside the container of an instance, as docker runs a health check.
+//! Decides where a probe runs, and with which words.
 
 use super::containers::Containers;
+use super::inspection::{Inspection, Status};
+use super::relays::Post;
 use crate::lab::faults::Action;
 use crate::lab::history::InstanceId;
-use crate::lab::instances::Launcher;
 use crate::lab::instances::command::expand;
-use crate::lab::run::stage::printable;
+use crate::lab::instances::runner::{Job, Outcome, Program, Task};
 use crate::shared::docker;
 use futures_util::future::join_all;
-use std::process::{Command, Output, Stdio};
+use std::collections::BTreeSet;
+use std::process::Stdio;
 use std::sync::Arc;
 
 const SHELL: &str = "/bin/sh";
-/// The beginnings of docker's own messages, which come with an exit code as if from the command.
-const DOCKER_ERRORS: [&str; 7] = [
-    "Error response from daemon",
-    "Error: No such",
-    "Cannot connect to the Docker daemon",
-    "failed to connect to the docker API",
-    "permission denied while trying to connect to the docker API",
-    "error during connect",
-    "OCI runtime exec failed",
-];
+/// The host of a URL that is meant for the instance itself.
+const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 
 /// Variables with their values.
 type Variables<'v> = &'v [(&'v str, String)];
 
-/// The way into the instances' containers.
+/// The way into the containers.
 pub struct Entrance {
     pub containers: Arc<Containers>,
-    /// For each instance, whether its container has [`SHELL`].
-    has_shell: Vec<bool>,
+    /// The services that run commands, and whose image has no [`SHELL`].
+    lack_shell: BTreeSet<String>,
 }
 
 impl Entrance {
-    /// Looks into the containers of the instances, which need not run yet.
-    pub(super) async fn new(containers: Arc<Containers>, instances: usize) -> Self {
-        let has_shell = |index| {
-            let shell = format!("{}:{SHELL}", containers.of(InstanceId::from_index(index)).id);
+    /// Looks into the containers that will run commands, which need not run yet.
+    pub(super) async fn new(containers: Arc<Containers>, hosts: Vec<Inspection>) -> Self {
+        let inspect = |container: Inspection| {
+            let shell = format!("{}:{SHELL}", container.id);
             let mut copy = docker::for_task(docker::command(&["cp", "--follow-link", &shell, "-"]));
             copy.stdout(Stdio::null()).stderr(Stdio::null());
-            async move { copy.status().await.is_ok_and(|status| status.success()) }
+            async move {
+                let has_shell = copy.status().await.is_ok_and(|status| status.success());
+                (!has_shell).then_some(container.replica.service)
+            }
         };
-        Self { has_shell: join_all((0..instances).map(has_shell)).await, containers }
+        let lack_shell = join_all(hosts.into_iter().map(inspect)).await;
+        Self { lack_shell: lack_shell.into_iter().flatten().collect(), containers }
     }
 
-    fn instances(&self) -> impl Iterator<Item = InstanceId> {
-        (0..self.has_shell.len()).map(InstanceId::from_index)
+    /// The container that runs the commands for `id`.
+    fn host(&self, id: InstanceId) -> Inspection {
+        self.containers.client().unwrap_or_else(|| self.containers.of(id))
     }
 
-    pub fn has_health_checks(&self) -> bool {
-        self.instances().all(|id| self.containers.of(id).health_check.is_some())
-    }
-
-    /// Rejects a `script` that needs a shell, if a container has none.
-    pub fn check(&self, script: &str, variables: Variables) -> Result<(), String> {
-        self.instances().try_for_each(|id| self.words(id, script, variables).map(drop))
-    }
-
-    fn words(&self, id: InstanceId, script: &str, set: Variables) -> Result<Vec<String>, String> {
-        if self.has_shell[id.index()] {
-            return Ok([SHELL, "-c", script].map(str::to_owned).into());
+    /// The program that runs `script` for `id`, with these `variables`. A script that needs a shell
+    /// is an error if the container has none.
+    pub fn program(&self, id: InstanceId, script: &str, set: Variables) -> Result<Program, String> {
+        let host = self.host(id);
+        if !self.lack_shell.contains(&host.replica.service) {
+            return Ok(Program::new([SHELL, "-c", script].map(str::to_owned).into(), set));
         }
-        split(script, set).ok_or_else(|| {
+        split(script, set).map(|words| Program::new(words, set)).ok_or_else(|| {
             format!(
                 "the image of {} has no {SHELL}, so a command there is one program with its \
-                 arguments, and names no variable but the lab's: change {script:?}",
-                self.containers.of(id).name()
+                 arguments, and names no variable but the lab's: change {script:?}, or name \
+                 another image with --client",
+                host.name()
             )
         })
     }
 
-    /// The command that runs `script` in the container of `id`, with these `variables`.
-    pub fn script(&self, id: InstanceId, script: &str, set: Variables) -> Result<Command, String> {
-        self.exec(id, &self.words(id, script, set)?, set)
-    }
-
-    pub fn health_check(&self, id: InstanceId) -> Result<Command, String> {
-        self.exec(id, &self.containers.of(id).health_check.unwrap_or_default(), &[])
-    }
-
-    /// A frozen container gets no command, because hanging commands would pile up there.
-    fn exec(&self, id: InstanceId, words: &[String], set: Variables) -> Result<Command, String> {
-        if self.containers.suffers(id, Action::Freeze) {
+    /// A frozen container gets no command, because its runner is not frozen, and a probe might
+    /// answer from a file.
+    pub async fn run(&self, id: InstanceId, mut job: Job) -> Result<Outcome, String> {
+        let own = self.containers.of(id);
+        let (container, post) = match &mut job.task {
+            Task::Command(_) | Task::Write { .. } => (self.host(id), Post::Inside),
+            Task::HealthCheck(_) => (own.clone(), Post::Inside),
+            Task::Request(request) => {
+                let url = request.url.parse::<http::Uri>().map_err(|why| why.to_string())?;
+                let host = url.host().unwrap_or_default();
+                if host == OWN_HOSTS[0] {
+                    // A service may listen only on its container's own addresses.
+                    let addresses = own.links.iter().map(|link| link.address.to_string());
+                    request.hosts = ["127.0.0.1".to_owned()].into_iter().chain(addresses).collect();
+                    request.hosts.push("::1".to_owned());
+                }
+                (if OWN_HOSTS.contains(&host) { own.clone() } else { self.host(id) }, Post::Network)
+            }
+        };
+        let is_own = container.id == own.id;
+        if is_own && post == Post::Inside && self.containers.suffers(id, Action::Freeze) {
             return Err("the container is frozen".to_owned());
+        } else if !is_own && container.status != Status::Alive {
+            return Err(format!("the client {} does not run", container.name()));
         }
-        let mut command = docker::command(&["exec"]);
-        command.args(set.iter().map(|(name, value)| format!("--env={name}={value}")));
-        command.arg(self.containers.running(id)?.id).args(words);
-        Ok(command)
+        self.containers.tunnel(&container, post).await?.run(job).await
     }
-}
-
-/// Runs a `command` of an [`Entrance`].
-pub async fn run(launcher: &Launcher, command: Result<Command, String>) -> Result<Output, String> {
-    let output = launcher.execute(command.map_err(|why| format!("did not run: {why}"))?).await?;
-    docker_error(&output).map_or(Ok(output), |why| Err(format!("did not run: {}", printable(&why))))
-}
-
-/// Docker's message, if docker could not run the command at all. Such a failure is not the
-/// application's answer.
-fn docker_error(output: &Output) -> Option<String> {
-    let mut texts =
-        [&output.stderr, &output.stdout].map(|text| docker::complaint(text)).into_iter();
-    let message = texts.find(|text| DOCKER_ERRORS.iter().any(|start| text.starts_with(start)));
-    message.filter(|_| !output.status.success())
 }
 
 /// Expands the `variables` in `script`, and splits it into words as a shell does. Returns `None` if
@@ -123,8 +110,6 @@ fn split(script: &str, variables: Variables) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::process::ExitStatusExt as _;
-    use std::process::ExitStatus;
 
     #[test]
     fn command_without_a_shell_is_one_program_with_its_arguments() {
@@ -142,22 +127,6 @@ mod tests {
         ] {
             let words = split(script, &[("LAB_NUMBER", "7".to_owned())]);
             assert_eq!(words.map(|words| words.join("|")).as_deref(), expected, "{script}");
-        }
-    }
-
-    #[test]
-    fn dockers_own_failure_is_told_from_the_commands() {
-        for (code, stdout, stderr, is_dockers) in [
-            (1, "", "Error response from daemon: Container 0a is paused", true),
-            (126, "OCI runtime exec failed: executable file not found in $PATH", "", true),
-            (1, "", "failed to connect to the docker API at unix:///run/docker.sock", true),
-            (1, "", "failed to connect to the database", false),
-            (1, "", "Error: not the leader", false),
-            (0, "Error response from daemon", "", false),
-        ] {
-            let status = ExitStatus::from_raw(code << 8);
-            let output = Output { status, stdout: stdout.into(), stderr: stderr.into() };
-            assert_eq!(docker_error(&output).is_some(), is_dockers, "{output:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::model::{entries, items, text};
 use super::plan::Replica;
-use crate::lab::instances::relay::Tree;
+use crate::lab::instances::relay::{Hardware, Neighbour, Tree};
 use crate::shared::docker;
 use serde_json::Value;
 use std::net::IpAddr;
@@ -20,6 +20,21 @@ pub enum Status {
     Exited(i64),
 }
 
+/// One address of a container.
+#[derive(Clone, Debug)]
+pub struct Link {
+    network: String,
+    pub address: IpAddr,
+    hardware: Option<Hardware>,
+}
+
+/// What keeps the way between an isolated container and another container open, on one network.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Bypass {
+    pub at_isolated: Neighbour,
+    pub at_other: Neighbour,
+}
+
 #[derive(Clone, Debug)]
 pub struct Inspection {
     pub id: String,
@@ -29,7 +44,7 @@ pub struct Inspection {
     pub started: Option<String>,
     /// The id of the container's first process, on docker's host.
     pub pid: i32,
-    pub addresses: Vec<IpAddr>,
+    pub links: Vec<Link>,
     /// The command of the health check, from the service or from its image.
     pub health_check: Option<Vec<String>>,
 }
@@ -47,7 +62,12 @@ impl Inspection {
         let (state, config) = (&container["State"], &container["Config"]);
         let label = |name: &str| text(&config["Labels"][format!("com.docker.compose.{name}")]);
         let networks = entries(&container["NetworkSettings"]["Networks"]);
-        let addresses = networks.flat_map(|(_, on)| [&on["IPAddress"], &on["GlobalIPv6Address"]]);
+        let links = networks.flat_map(|(network, on)| {
+            let hardware = text(&on["MacAddress"]).parse().ok();
+            let addresses = [&on["IPAddress"], &on["GlobalIPv6Address"]].into_iter();
+            let addresses = addresses.filter_map(|address| text(address).parse().ok());
+            addresses.map(move |address| Link { network: network.clone(), address, hardware })
+        });
         let words = |list| items(list).map(|word| text(word).to_owned()).collect::<Vec<_>>();
         let shell = Some(words(&config["Shell"])).filter(|shell| !shell.is_empty());
         let shell = shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
@@ -64,13 +84,29 @@ impl Inspection {
             },
             started: Some(text(&state["StartedAt"]).to_owned()).filter(|at| !at.starts_with(NEVER)),
             pid: state["Pid"].as_i64().and_then(|pid| pid.try_into().ok()).unwrap_or_default(),
-            addresses: addresses.filter_map(|address| text(address).parse().ok()).collect(),
+            links: links.collect(),
             health_check: match words(&config["Healthcheck"]["Test"]).split_first() {
                 Some((kind, command)) if kind == "CMD" => Some(command.to_vec()),
                 Some((kind, script)) if kind == "CMD-SHELL" => Some([&shell, script].concat()),
                 _ => None,
             },
         }
+    }
+
+    /// The bypasses from this container, while it is isolated, to the `other`.
+    pub fn bypasses(&self, other: &Self) -> Vec<Bypass> {
+        let bypass = |own: &Link| {
+            let is_alike = |it: &&Link| {
+                it.network == own.network && it.address.is_ipv4() == own.address.is_ipv4()
+            };
+            let far = other.links.iter().find(is_alike)?;
+            let (isolated, usual) = (own.hardware?.flipped(), far.hardware?);
+            Some(Bypass {
+                at_isolated: Neighbour { via: isolated, address: far.address, hardware: usual },
+                at_other: Neighbour { via: usual, address: own.address, hardware: isolated },
+            })
+        };
+        self.links.iter().filter_map(bypass).collect()
     }
 
     pub fn processes(&self) -> Tree {
@@ -87,6 +123,23 @@ impl Inspection {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn bypass_pins_the_isolated_address_on_each_shared_network() {
+        let on = |ip: &str, mac: &str| json!({"IPAddress": ip, "MacAddress": mac});
+        let parse = |all| Inspection::parse(&json!({"NetworkSettings": {"Networks": all}}));
+        let db =
+            parse(json!({"a": on("10.0.0.1", "02:0:0:0:0:1"), "b": on("10.1.0.1", "2:0:0:0:1:1")}));
+        let client = parse(json!({"a": on("10.0.0.2", "02:0:0:0:0:2")}));
+        let neighbour = |via: &str, address: &str, hardware: &str| Neighbour {
+            via: via.parse().unwrap(),
+            address: address.parse().unwrap(),
+            hardware: hardware.parse().unwrap(),
+        };
+        let at_isolated = neighbour("82:0:0:0:0:1", "10.0.0.2", "02:0:0:0:0:2");
+        let at_other = neighbour("02:0:0:0:0:2", "10.0.0.1", "82:0:0:0:0:1");
+        assert_eq!(db.bypasses(&client), [Bypass { at_isolated, at_other }]);
+    }
 
     #[test]
     fn health_check_becomes_the_command_that_docker_runs() {

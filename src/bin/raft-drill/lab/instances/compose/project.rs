@@ -2,18 +2,21 @@
 
 use super::census::Census;
 use super::cleanup::{OWNER_LABEL, PROJECT_LABEL};
-use super::containers::{Containers, relay_command};
+use super::containers::Containers;
 use super::exec::Entrance;
 use super::gateway::Bridge;
 use super::inspection::Inspection;
 use super::model::{entries_mut, items};
-use super::plan::{Plan, Target};
-use super::{Checked, cleanup, credentials, exec, separation};
+use super::plan::{Plan, Target, client, copies, separation};
+use super::provision::{SHARED_FOLDER, Volumes};
+use super::relays::relay_command;
+use super::{Checked, cleanup, credentials, provision};
 use crate::lab::faults::Action;
-use crate::lab::history::{InstanceId, Number};
-use crate::lab::instances::command::{printed, variables};
+use crate::lab::history::{Answer, InstanceId, Ms, Number};
+use crate::lab::instances::command::{HOST_VARIABLE, variables};
 use crate::lab::instances::relay::Tunnel;
-use crate::lab::instances::{Instances, Launcher, Terms, Wiring};
+use crate::lab::instances::runner::{Job, Outcome, Program, Task};
+use crate::lab::instances::{Environment, Instances, Launcher, Terms, Wiring};
 use crate::lab::report::secrets::output;
 use crate::lab::run::{Ending, Stage};
 use crate::shared::cluster::processes::temporary_directory;
@@ -25,11 +28,9 @@ use std::fs::Permissions;
 use std::io::{self, Seek as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::async_trait;
 
@@ -45,9 +46,8 @@ const CLOSED_COPY: &str = "; the copy's networks are closed, so if a service dow
 /// If containers do not come up, the lab prints this many of their last lines.
 const LAST_LINES: usize = 20;
 
-/// Where the containers find the lab's certificates.
-const SHARED_FOLDER: &str = "/raft-lab";
-const SHARED_VOLUME: &str = "raft-lab";
+/// The runner's own timeout for `--verify`. The run gives the command up sooner.
+const VERIFY_WITHIN: Ms = 3_600_000;
 /// The timeout for the conditions of `depends_on`.
 const UP_WITHIN: Duration = Duration::from_mins(5);
 
@@ -84,7 +84,7 @@ impl Provisions {
                 let shared = Path::new(SHARED_FOLDER).join(file.file_name().unwrap_or_default());
                 provisions.variables.push((name, shared.display().to_string()));
                 provisions.files.push(file);
-            } else if plan.has_lab_host() || LOGIN_VARIABLES.contains(&name) {
+            } else if plan.has_lab_service() || LOGIN_VARIABLES.contains(&name) {
                 provisions.variables.push((name, value));
             }
         }
@@ -100,10 +100,15 @@ impl Instances for Project {
 
     async fn start(&self, wiring: &Wiring) -> Result<(), String> {
         let provisions = Provisions::new(&self.checked.plan, wiring.environment.clone());
-        let model = self.model(&provisions);
-        let gateways = self.create(&model, &provisions).await?;
-        for script in &wiring.scripts {
-            self.entrance().check(script, &variables(InstanceId::FIRST, Some(1)))?;
+        let Checked { plan, copies, .. } = &*self.checked;
+        self.claim().await?;
+        let volumes = provision::volumes(&self.name, &plan.image, copies).await?;
+        let model = self.model(&provisions, &volumes);
+        let gateways = self.create(&model, &provisions, volumes.program).await?;
+        for id in self.ids() {
+            for script in &wiring.scripts {
+                self.entrance().program(id, script, &self.variables(id, Some(1)))?;
+            }
         }
         self.open_gateways(&gateways, wiring).await?;
         if self.checked.plan.is_closed {
@@ -137,41 +142,40 @@ impl Instances for Project {
         self.entrance().containers.heal(id, action).await
     }
 
-    async fn run(
+    fn variables(&self, id: InstanceId, number: Option<Number>) -> Environment {
+        let host = (HOST_VARIABLE, self.checked.plan.host_name(&self.name, id));
+        variables(id, number).into_iter().chain([host]).collect()
+    }
+
+    fn program(
         &self,
-        launcher: &Launcher,
+        _: &Launcher,
         id: InstanceId,
         script: &str,
-        number: Option<Number>,
-    ) -> Result<Output, String> {
-        exec::run(launcher, self.entrance().script(id, script, &variables(id, number))).await
+        variables: &[(&'static str, String)],
+    ) -> Result<Program, String> {
+        self.entrance().program(id, script, variables)
     }
 
-    fn has_health_checks(&self) -> bool {
-        self.entrance().has_health_checks()
+    fn health_check(&self, id: InstanceId) -> Option<Program> {
+        Some(Program::new(self.entrance().containers.of(id).health_check?, &[]))
     }
 
-    async fn check_health(&self, launcher: &Launcher, id: InstanceId) -> Result<Output, String> {
-        exec::run(launcher, self.entrance().health_check(id)).await
+    async fn run(&self, _: &Launcher, id: InstanceId, job: Job) -> Result<Outcome, String> {
+        self.entrance().run(id, job).await
     }
 
-    async fn dial(&self, id: InstanceId, host: &str, port: u16) -> io::Result<TcpStream> {
-        let pipe =
-            self.entrance().containers.dial(id, host, port).await.map_err(io::Error::other)?;
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let near = TcpStream::connect(listener.local_addr()?).await?;
-        // The splice outlives the request, so that the instance sees a close and not a reset.
-        tokio::spawn(pipe.splice(listener.accept().await?.0));
-        Ok(near)
+    async fn save_logs(&self, folder: &Path) -> Result<Vec<String>, String> {
+        let Some(entrance) = self.entrance.get() else { return Ok(Vec::new()) };
+        entrance.containers.save_logs(folder).await
     }
 
-    async fn verify(
-        &self,
-        launcher: &Launcher,
-        id: InstanceId,
-        script: &str,
-    ) -> Result<(), String> {
-        printed(self.run(launcher, id, script, None).await?).map(drop)
+    async fn verify(&self, _: &Launcher, id: InstanceId, script: &str) -> Result<(), String> {
+        let task = Task::Command(self.entrance().program(id, script, &self.variables(id, None))?);
+        let job = Job { task, within: VERIFY_WITHIN, needs_output: false };
+        let outcome =
+            self.entrance().run(id, job).await.map_err(|why| format!("did not run: {why}"))?;
+        if outcome.answer == Answer::Yes { Ok(()) } else { Err(outcome.describe()) }
     }
 }
 
@@ -197,31 +201,42 @@ impl Project {
         self.entrance.get().expect("the project has started")
     }
 
-    /// The plan's model, with the project's labels and the `provisions`.
-    fn model(&self, provisions: &Provisions) -> Value {
-        let (mut model, labels) =
-            (self.checked.plan.model.clone(), json!({PROJECT_LABEL: self.name}));
-        separation::rename_builds(&mut model, &self.name, &self.checked.plan.image);
+    fn ids(&self) -> impl Iterator<Item = InstanceId> + use<> {
+        (0..self.checked.plan.instances.len()).map(InstanceId::from_index)
+    }
+
+    /// The plan's model, with the project's labels, the `provisions` and the lab's `volumes`.
+    fn model(&self, provisions: &Provisions, volumes: &Volumes) -> Value {
+        let plan = &self.checked.plan;
+        let (mut model, labels) = (plan.model.clone(), json!({PROJECT_LABEL: self.name}));
+        separation::rename_builds(&mut model, &self.name, &plan.image);
+        for (copy, volume) in self.checked.copies.iter().zip(&volumes.of_copies) {
+            copies::redirect(&mut model, copy, volume);
+        }
         model["name"] = json!(self.name);
         let shares_files = !provisions.files.is_empty();
         for (name, service) in entries_mut(&mut model["services"]) {
-            let is_gateway = self.checked.plan.is_gateway(name);
+            let is_gateway = plan.is_gateway(name);
             service["labels"] = labels.clone();
             service["logging"] = json!({"driver": if is_gateway { "none" } else { "json-file" }});
             for (variable, value) in provisions.variables.iter().filter(|_| !is_gateway) {
                 service["environment"][variable] = json!(value);
             }
-            if shares_files {
+            if name == client::SERVICE {
+                // A relay without orders waits for the end of its input.
+                service["entrypoint"] =
+                    json!([&volumes.program[..], &["lab".into(), "relay".into()]].concat());
+            }
+            let is_instance = plan.instances.iter().any(|it| it.service == *name);
+            if shares_files || is_instance || plan.clients.contains(name) {
                 let shared = json!({
-                    "type": "volume", "source": SHARED_VOLUME, "target": SHARED_FOLDER,
+                    "type": "volume", "source": volumes.shared, "target": SHARED_FOLDER,
                     "read_only": !is_gateway,
                 });
                 service["volumes"] = items(&service["volumes"]).cloned().chain([shared]).collect();
             }
         }
-        if shares_files {
-            model["volumes"][SHARED_VOLUME] = json!({});
-        }
+        model["volumes"][&volumes.shared] = json!({"external": true, "name": volumes.shared});
         for section in ["networks", "volumes"] {
             let all = model.get_mut(section).into_iter().flat_map(entries_mut);
             for (_, own) in all.filter(|(_, it)| it["external"] != true) {
@@ -273,13 +288,13 @@ impl Project {
     }
 
     /// Builds the images, and creates the containers. Returns the container of each gateway, by
-    /// its service.
+    /// its service. The words in `program` start `raft-drill` within the containers.
     async fn create(
         &self,
         model: &Value,
         provisions: &Provisions,
+        program: Vec<String>,
     ) -> Result<BTreeMap<String, String>, String> {
-        self.claim().await?;
         let plan = &self.checked.plan;
         self.compose(model, &["up", "--no-start"]).await?;
         let ours = format!("--filter=label={PROJECT_LABEL}={}", self.name);
@@ -309,8 +324,12 @@ impl Project {
         let note = format!("In {}, {}.", self.name, names.join(", "));
         output::progress(&note);
         self.stage.history().course.notes.push(note);
-        let containers = Containers::follow(self.stage.clone(), &self.name, plan, census);
-        self.entrance.set(Entrance::new(containers, plan.instances.len()).await).ok();
+        let hosts = match plan.clients[..] {
+            [] => self.ids().filter_map(|id| census.of_instance(id)).cloned().collect(),
+            _ => census.firsts_of(&plan.clients).cloned().collect(),
+        };
+        let containers = Containers::follow(self.stage.clone(), &self.name, plan, census, program);
+        self.entrance.set(Entrance::new(containers, hosts).await).ok();
         Ok(gateways.into_iter().map(|found| (found.replica.service, found.id)).collect())
     }
 

@@ -1,6 +1,6 @@
 //! Runs the hooks `pre_stop` and `post_start` of a service. Compose runs them, and docker does not.
 
-use super::model::{entries, items, literal, text};
+use crate::lab::instances::compose::model::{entries, items, literal, text};
 use crate::shared::docker;
 use serde_json::Value;
 use std::time::Duration;
