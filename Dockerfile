@@ -49,15 +49,13 @@ RUN mkdir src \
  && cargo build --locked --profile "$PROFILE" --bin raft-node --target "$(cat /target)"
 
 # COPY keeps the files' own times, which may be older than the stand-ins': cargo would call the
-# stand-ins up to date. Only `dist` optimises the drill's own code, which matters only for
-# benchmarks, and takes a tenth of the build.
+# stand-ins up to date.
 COPY build.rs ./
 COPY docs docs
 COPY proto proto
 COPY src src
 RUN find build.rs proto src -exec touch {} + \
- && cargo rustc --locked --profile "$PROFILE" --bin raft-drill --target "$(cat /target)" -- \
-        $([ "$PROFILE" = dist ] || echo -C opt-level=0 -C debug-assertions=off)
+ && cargo build --locked --profile "$PROFILE" --bin raft-drill --target "$(cat /target)"
 
 # The library is compiled by now, so another commit of the same source rebuilds only `main.rs`.
 ARG REVISION=unknown

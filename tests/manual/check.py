@@ -46,6 +46,7 @@ ROWS = [
     Row("docs/lab-patroni.md", "--compose", stage="containers"),
     Row("docs/lab-patroni.md", stage="failover"),
     Row("docs/lab.md", "--compose", stage="containers"),
+    Row("docs/lab.md", "--options", stage="containers"),
     Row("docs/lab.md", stage="failover"),
     Row("docs/libraries.md", excuse="takes a quarter of an hour"),
     Row("docs/membership.md", "RAFT_JOIN", stage="hosts"),

@@ -122,7 +122,7 @@ fn configure_tls(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Resu
 }
 
 fn main() -> ExitCode {
-    let matches = Cli::command().try_get_matches().unwrap_or_else(|error| lab::exit_with(&error));
+    let matches = lab::parse(Cli::command());
     let Cli { command, tls } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Err(why) = configure_tls(&command, tls, &matches) {
         output::progress(&format!("raft-drill: {why}"));

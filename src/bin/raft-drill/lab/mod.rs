@@ -26,7 +26,8 @@ use crate::lab::report::{secrets, server, shell};
 use crate::lab::run::setup;
 use crate::shared::runtime;
 use crate::shared::verdict::{INCONCLUSIVE, USAGE};
-use clap::{Arg, Args, Subcommand};
+use clap::{Arg, ArgMatches, Args, Subcommand};
+use plan::file::Arguments;
 use plan::{Plan, RunArgs};
 use raft_node::cli::client::TlsFlags;
 use raft_node::cli::local_path;
@@ -90,6 +91,15 @@ enum Command {
     /// Carry the lab's connections into a container's network, over standard input and output
     #[command(hide = true)]
     Relay { ports: Vec<u16> },
+    /// Run a command, and adopt the orphans among its descendants
+    #[command(hide = true)]
+    Reap {
+        #[arg(required = true, last = true)]
+        command: Vec<String>,
+    },
+    /// Fill the volumes of a run
+    #[command(hide = true)]
+    Provision { order: String },
     /// Print what a mount holds, as JSON
     #[command(hide = true)]
     Examine {
@@ -106,15 +116,29 @@ fn search_own_secrets() {
     secrets::search_text(&shell::own_words().join(" "));
 }
 
-/// Ends the process as clap does, but shows no secret of the argument that `error` quotes.
-pub fn exit_with(error: &clap::Error) -> ! {
-    search_own_secrets();
-    let complaint = error.to_string();
-    if !error.use_stderr() || secrets::redact(&complaint) == complaint {
-        error.exit();
-    }
-    output::progress(complaint.trim_end());
-    std::process::exit(USAGE.into())
+/// Parses the command line of `program`, with the options of a lab's file. An error ends the
+/// process as clap does, but shows no secret of the argument that it quotes.
+pub fn parse(program: clap::Command) -> ArgMatches {
+    let refuse = |complaint: &str| -> ! {
+        search_own_secrets();
+        output::progress(complaint.trim_end());
+        std::process::exit(USAGE.into())
+    };
+    let arguments = plan::file::complete(&program, std::env::args_os().collect());
+    let Arguments { words, file } =
+        arguments.unwrap_or_else(|why| refuse(&format!("raft-drill: {why}")));
+    program.try_get_matches_from(words).unwrap_or_else(|error| {
+        search_own_secrets();
+        let complaint = error.to_string();
+        match file {
+            _ if !error.use_stderr() => error.exit(),
+            Some(file) => {
+                refuse(&format!("{complaint}The options include those of {}.", file.display()))
+            }
+            None if secrets::redact(&complaint) == complaint => error.exit(),
+            None => refuse(&complaint),
+        }
+    })
 }
 
 pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
@@ -135,10 +159,15 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
         Some(Command::Relay { ports }) => {
             let runtime = runtime::runtime();
             let served = runtime.block_on(relay::main(&ports));
-            // A read of the standard input would block the runtime's shutdown.
+            // A lookup of a name would block the runtime's shutdown.
             runtime.shutdown_background();
             served.map(|()| Outcome::Passed)
         }
+        Some(Command::Reap { command }) => relay::reap_for(&command).map(|()| Outcome::Passed),
+        Some(Command::Provision { order }) => compose::provision(&order).map(|answer| {
+            output::line(&answer);
+            Outcome::Passed
+        }),
         Some(Command::Examine { path }) => {
             // The lab needs the content of a secret file as it is, in order to redact it.
             crate::shared::output::line(&serde_json::json!(compose::examine(&path)).to_string());

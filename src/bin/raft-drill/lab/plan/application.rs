@@ -3,11 +3,16 @@
 use crate::lab::check::{Rule, Standard};
 use crate::lab::history::{InstanceId, Ms, NUMBER_VARIABLE};
 use crate::lab::workload::probe::Probe;
-use clap::Args;
 use clap::builder::RangedU64ValueParser;
+use clap::{ArgGroup, Args};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+/// The rules need an acknowledgement about every second, and a higher rate would measure the lab.
+const RATES: RangeInclusive<f64> = 1.0..=10_000.0;
+
 #[derive(Args)]
+#[command(group = ArgGroup::new("writes").args(["write", "writer"]))]
 pub struct ApplicationArgs {
     #[arg(help = "The number of instances, each of which has its own number in LAB_INSTANCE")]
     #[arg(long, value_name = "N")]
@@ -27,10 +32,17 @@ pub struct ApplicationArgs {
                 success is an acknowledgement"
     )]
     #[arg(long, value_name = "COMMAND|URL")]
-    pub write: Option<Probe>,
+    write: Option<Probe>,
+    /// In place of --write: a shell command that stays, reads numbers on its input, and prints each
+    /// acknowledged number on a line
+    #[arg(long, value_name = "COMMAND", value_parser = Probe::writer)]
+    writer: Option<Probe>,
+    /// The writes a second for each instance, from 1 to 10000 [default: 10]
+    #[arg(long, value_name = "N", value_parser = rate, requires = "writes")]
+    pub write_rate: Option<f64>,
     /// A shell command or a URL that prints all stored numbers, separated by white space or
     /// commas, or as a JSON array
-    #[arg(long, value_name = "COMMAND|URL", requires = "write")]
+    #[arg(long, value_name = "COMMAND|URL", requires = "writes")]
     pub read: Option<Probe>,
     /// How long a client may take to recover; the long faults last 5 s more
     #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
@@ -65,7 +77,24 @@ fn milliseconds(seconds: &str) -> Result<Ms, String> {
     rounded.ok_or_else(|| "write a number of seconds, such as 10 or 0.5".to_owned())
 }
 
+fn rate(text: &str) -> Result<f64, String> {
+    let advice =
+        || format!("write a number from {} to {}, such as 100", RATES.start(), RATES.end());
+    text.parse().ok().filter(|rate| RATES.contains(rate)).ok_or_else(advice)
+}
+
 impl ApplicationArgs {
+    /// The probe of `--write` or of `--writer`.
+    pub fn write(&self) -> Option<&Probe> {
+        self.write.as_ref().or(self.writer.as_ref())
+    }
+
+    fn probes(&self) -> impl Iterator<Item = &Probe> {
+        [self.leads.as_ref(), self.ready.as_ref(), self.read.as_ref(), self.write()]
+            .into_iter()
+            .flatten()
+    }
+
     pub fn standard(&self) -> Standard {
         let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
         Standard {
@@ -78,14 +107,14 @@ impl ApplicationArgs {
     }
 
     pub fn has_probes(&self) -> bool {
-        self.ready.is_some() || self.leads.is_some() || self.write.is_some()
+        self.probes().next().is_some()
     }
 
     /// Rejects a `--leads` URL that is the same for all instances, which would always show two
     /// leaders, and a limit that nothing measures, which would always hold. Each instance may
     /// have a host of its own.
     pub fn check(&self, has_own_hosts: bool) -> Result<(), String> {
-        let knows_leader = self.leads.is_some() || self.write.is_some();
+        let knows_leader = self.leads.is_some() || self.write().is_some();
         if self.takeover_max.is_some() && !(self.instances > Some(1) && knows_leader) {
             let why = "--max-takeover-s has nothing to measure: give --instances 2 or more, and \
                        --leads or --write";
@@ -93,6 +122,9 @@ impl ApplicationArgs {
         }
         if self.read.as_ref().is_some_and(Probe::names_number) {
             return Err("--read gets no LAB_NUMBER: let it print all stored numbers".to_owned());
+        }
+        if !has_own_hosts && self.probes().any(Probe::is_url_with_host_variable) {
+            return Err("only --compose sets LAB_HOST: use $LAB_INSTANCE in the URL".to_owned());
         }
         // A health check, which is known only later, may stand in for `--ready`.
         if !has_own_hosts {
@@ -116,7 +148,7 @@ impl ApplicationArgs {
 
     /// Rejects `--max-downtime-s` unless `--write` or the probe `ready` measures the downtime.
     pub fn check_downtime(&self, ready: Option<&Probe>) -> Result<(), String> {
-        if self.downtime_max.is_some() && self.write.is_none() && ready.is_none() {
+        if self.downtime_max.is_some() && self.write().is_none() && ready.is_none() {
             return Err("--max-downtime-s has nothing to measure: give --write or --ready".into());
         }
         Ok(())
@@ -124,10 +156,7 @@ impl ApplicationArgs {
 
     /// The scripts among the probes.
     pub fn scripts(&self) -> impl Iterator<Item = &str> {
-        let probes = [&self.ready, &self.leads, &self.write, &self.read].into_iter().flatten();
-        probes.filter_map(
-            |probe| if let Probe::Script(script) = probe { Some(&**script) } else { None },
-        )
+        self.probes().filter_map(Probe::script)
     }
 
     /// The host name of each instance, if a probe URL gives each instance its own host. Otherwise
@@ -135,8 +164,7 @@ impl ApplicationArgs {
     pub fn hosts(&self) -> Vec<String> {
         let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
         let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();
-        let probes = [&self.leads, &self.ready, &self.read, &self.write];
-        probes.into_iter().flatten().find_map(hosts).unwrap_or_default()
+        self.probes().find_map(hosts).unwrap_or_default()
     }
 }
 
@@ -171,6 +199,15 @@ mod tests {
             ("--read=true", false),
             ("--write=$LAB_NUMBER --read=true", true),
             ("--write=true --read=$LAB_NUMBER", false),
+            ("--writer=cat --read=true --max-downtime-s=1 --write-rate=2.5", true),
+            ("--writer=cat --write=true", false),
+            ("--writer=:8000/", false),
+            ("--write=true --write-rate=10000", true),
+            ("--write=true --write-rate=10001", false),
+            ("--write=true --write-rate=0", false),
+            ("--write=true --write-rate=NaN", false),
+            ("--write=true --write-rate=fast", false),
+            ("--leads=true --write-rate=100", false),
         ] {
             let cli = Cli::try_parse_from(["lab"].into_iter().chain(options.split(' ')));
             assert_eq!(
@@ -190,6 +227,8 @@ mod tests {
             ("http://app$LAB_INSTANCE:8000/leader", true, true),
             ("http://app:8000/leader", true, false),
             (":8000/leader", false, false),
+            ("http://$LAB_HOST:8000/leader", true, true),
+            ("http://$LAB_HOST:8000/leader", false, false),
         ] {
             let cli = Cli::try_parse_from(["lab", "--instances=2", "--leads", url]).unwrap();
             assert_eq!(

@@ -1,6 +1,7 @@
 //! One immutable description of a run, and every refusal of input.
 
 mod application;
+pub mod file;
 mod run;
 
 use crate::lab::check::Standard;
@@ -128,7 +129,8 @@ impl Plan {
         history.course = Course {
             asks_ready: application.ready.is_some(),
             asks_leads: application.leads.is_some(),
-            asks_write: application.write.is_some(),
+            asks_write: application.write().is_some(),
+            write_rate: application.write_rate,
             asks_read: application.read.is_some(),
             staleness_max: application.staleness_max,
             expects_calls: self.expects_calls,

@@ -10,6 +10,9 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[command(group = ArgGroup::new("application").args(["command", "compose"]))]
 pub struct RunArgs {
+    /// Take further options from this YAML file, whose keys are the names of the options
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
+    options: Option<PathBuf>,
     #[command(flatten)]
     pub compose: ComposeArgs,
     /// usual, quick, all, members, network, clients, protocol, instances, or FAULT with an optional
@@ -32,7 +35,7 @@ pub struct RunArgs {
     /// After a failure, find the fewest faults that repeat each finding, by further runs
     #[arg(long, requires = "application")]
     pub reduce: bool,
-    /// Where report.html, junit.xml, verdict.json and history.json are written
+    /// Where report.html, junit.xml, verdict.json, history.json and the logs are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
     #[arg(value_parser = local_path())]
     pub report: PathBuf,

@@ -14,6 +14,7 @@ use crate::lab::check::{Outcome, Verdict, decide};
 use crate::lab::etcd::changer;
 use crate::lab::faults::Scenario;
 use crate::lab::history::{History, InstanceId};
+use crate::lab::instances::Instances;
 use crate::lab::plan::{Mode, Plan, RunArgs};
 use crate::lab::report::secrets::output;
 use crate::lab::report::{Report, reduce, shell};
@@ -21,6 +22,8 @@ use crate::shared::cluster::member::System;
 use crate::shared::runtime;
 use player::Player;
 use setup::Lab;
+use std::fs::File;
+use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 use std::pin::pin;
@@ -32,6 +35,7 @@ pub use stage::Stage;
 
 /// The timeout for `--verify`, which may have to compile first.
 const VERIFY_WITHIN: Duration = Duration::from_mins(5);
+const SAVE_WITHIN: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs an interactive lab until it is interrupted, then prints the verdict. The verdict does not
@@ -90,11 +94,15 @@ impl Run<'_> {
         let repeats = self.repeats(history, verdict);
         let report = Report { history, verdict, title, manual: manual.as_deref(), repeats };
         report.print();
-        for (name, text) in report.files() {
-            if let Err(why) = std::fs::write(folder.join(name), text) {
-                return unwritable(why);
-            }
+        let create = |name| {
+            let file = File::create(folder.join(name))?;
             give_to_folders_owner(&folder.join(name));
+            std::io::Result::Ok(file)
+        };
+        let mut files = report.files().into_iter();
+        let written = files.try_for_each(|(name, text)| create(name)?.write_all(text.as_bytes()));
+        if let Err(why) = written.and_then(|()| report.write_history(create("history.json")?)) {
+            return unwritable(why);
         }
         output::progress(&format!("The reports are in {}", folder.display()));
         verdict.outcome
@@ -130,6 +138,9 @@ impl Run<'_> {
                 Ok(lab) => self.supervise(&lab, scenario, interrupted).await,
                 Err(ending) => ending,
             };
+            if !is_quiet {
+                self.save_logs(&*instances, stage).await;
+            }
             instances.stop().await;
             Ok(ending)
         });
@@ -149,6 +160,17 @@ impl Run<'_> {
             }
         }
         history
+    }
+
+    async fn save_logs(&self, instances: &dyn Instances, stage: &Stage) {
+        let folder = &self.options.report;
+        let saved = timeout(SAVE_WITHIN, instances.save_logs(folder)).await;
+        let course = &mut stage.history().course;
+        match saved.unwrap_or_else(|_| Err("docker is too slow".to_owned())) {
+            Ok(names) => course.logs = names,
+            Err(why) => course.notes.push(format!("The logs are incomplete: {why}.")),
+        }
+        course.logs.iter().for_each(|name| give_to_folders_owner(&folder.join(name)));
     }
 
     /// Keeps the instances running until the schedule ends, they fail, or the lab is `interrupted`.

@@ -13,6 +13,8 @@ use tokio::time::sleep;
 const START_WITHIN: Ms = 300_000;
 /// The timeout for the first acknowledgement of an application that is otherwise up.
 const ACKNOWLEDGEMENT_WITHIN: Ms = 60_000;
+/// The time that the application has after an init container has failed. It may not need that one.
+const AFTER_FAILED_SETUP: Ms = 20_000;
 const NOTED_AFTER: Ms = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -35,12 +37,31 @@ pub async fn wait(stage: &Stage, plan: &Plan, is_quiet: bool) -> Result<(), Endi
             output::progress(&format!("The faults wait for {}", awaited.describe(&history)));
             is_noted = true;
         }
+        if let Some(ending) = blame_setup(&history, awaited, began, now) {
+            return Err(ending);
+        }
         let has_own_timeout = matches!(awaited, Awaited::Acknowledgement | Awaited::Request);
         let waited = now - if has_own_timeout { since } else { began };
         if let Some(ending) = time_out(&history, awaited, waited, plan.profile.request_within) {
             return Err(ending);
         }
     }
+}
+
+/// Ends a run that has not come up soon after a container has failed. The wait `began` once Compose
+/// had started all containers.
+fn blame_setup(history: &History, awaited: Awaited, began: Ms, now: Ms) -> Option<Ending> {
+    let (at, how) = history.course.failed_setup.as_ref()?;
+    let is_down = matches!(
+        awaited,
+        Awaited::Ready | Awaited::Request | Awaited::Leader | Awaited::Acknowledgement
+    );
+    (is_down && now >= began.max(*at) + AFTER_FAILED_SETUP).then(|| {
+        Ending::Obstacle(format!(
+            "the container {how}, and the application did not come up within 20 s. Mend that \
+             service, or give it `scale: 0` in a second --compose file"
+        ))
+    })
 }
 
 /// How the run ends after it has `waited` in vain. A slow start is inconclusive, because a busy
@@ -68,6 +89,18 @@ fn time_out(history: &History, awaited: Awaited, waited: Ms, request_within: Ms)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_container_ends_the_run_only_if_the_application_stays_down() {
+        let mut history = History::default();
+        assert_eq!(blame_setup(&history, Awaited::Acknowledgement, 0, 60_000), None);
+        history.course.failed_setup = Some((5000, "init-1 has failed".to_owned()));
+        assert_eq!(blame_setup(&history, Awaited::Acknowledgement, 0, 24_999), None);
+        assert_eq!(blame_setup(&history, Awaited::Acknowledgement, 9000, 25_000), None);
+        assert_eq!(blame_setup(&history, Awaited::LateRequest, 0, 25_000), None);
+        let ending = blame_setup(&history, Awaited::Acknowledgement, 0, 25_000);
+        assert!(matches!(ending, Some(Ending::Obstacle(why)) if why.contains("init-1 has failed")));
+    }
 
     #[test]
     fn slow_start_is_inconclusive() {

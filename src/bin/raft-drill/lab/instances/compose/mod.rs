@@ -1,30 +1,29 @@
 //! `lab run --compose`: the instances are the containers of a copy of the user's compose project.
 //!
-//! - `model` reads the project, and `plan` decides what becomes of it: `etcd` recognises the
-//!   members, `refusals` stops what could do harm, `separation` makes the copy, and `confinement`
-//!   closes its networks. `mounts` looks into the host's files, and `credentials` finds secrets.
-//! - `preflight` checks docker and the images, `project` starts the copy, and `cleanup` removes it.
-//! - `containers` injects the faults, and runs the `hooks`. It follows each `inspection` by docker
-//!   in the `census`.
-//! - `gateway` carries the containers' calls to the cluster, and `exec` runs commands in them.
+//! - `model` reads the project, and `plan` decides what becomes of it. `mounts` looks into the
+//!   host's files, and `credentials` finds secrets.
+//! - `preflight` checks docker and the images, `provision` fills the lab's volumes, `project`
+//!   starts the copy, and `cleanup` removes it.
+//! - `containers` injects the faults. It follows each `inspection` by docker in the `census`, and
+//!   reads the `logs`.
+//! - The `relays` reach into the containers. `gateway` carries their calls to the cluster, and
+//!   `exec` sends the probes.
 
 mod census;
 mod cleanup;
-mod confinement;
 mod containers;
 mod credentials;
-mod etcd;
 mod exec;
 mod gateway;
-mod hooks;
 mod inspection;
+mod logs;
 mod model;
 mod mounts;
 mod plan;
 mod preflight;
 mod project;
-mod refusals;
-mod separation;
+mod provision;
+mod relays;
 
 use super::{Front, Interest, Profile};
 use crate::lab::history::Ms;
@@ -33,21 +32,19 @@ use crate::shared::runtime;
 use clap::Args;
 use credentials::{Scope, Variables};
 use mounts::SECTIONS;
-use plan::{LAB_HOST, Plan, Wishes};
+use plan::{LAB_SERVICE, Plan, Wishes, client, copies, refusals};
 use raft_node::cli::local_path;
 use std::path::PathBuf;
 
 pub use mounts::examine;
 pub use plan::{BALANCER_PORT, PAGE_PORT};
 pub use project::Project;
+pub use provision::provision;
 
 /// The variable that names the lab's image, and its default. The compose cluster has the same.
 const IMAGE_VARIABLE: &str = "NODE_IMAGE";
 const USUAL_IMAGE: &str = "raft-node";
 
-/// A command runs this many times less often than a URL, because each `docker exec` takes about
-/// 50 ms of CPU time.
-const EXEC_COST: u32 = 3;
 /// The timeout for the first request of containers, which are built by then.
 const REQUEST_WITHIN: Ms = 90_000;
 
@@ -59,13 +56,19 @@ pub struct ComposeArgs {
     files: Vec<PathBuf>,
     /// With --compose: the services whose containers are the instances
     #[arg(long = "service", value_name = "NAME,…", value_delimiter = ',', requires = "compose")]
+    #[arg(value_parser = |name: &str| Ok::<_, String>(name.trim().to_owned()))]
     services: Vec<String>,
     /// With --compose: the services that the lab's cluster replaces [default: those that run etcd]
     #[arg(long = "etcd-service", value_name = "NAME,…", value_delimiter = ',')]
     #[arg(requires = "compose")]
     etcd_services: Vec<String>,
-    /// With --compose: let the containers use this host's writable folders, sockets and devices,
-    /// and external volumes
+    /// With --compose: the service or the image in which the commands run, with an instance's host
+    /// name in LAB_HOST [default: the instance's own container]
+    #[arg(long, value_name = "SERVICE|IMAGE", requires = "compose")]
+    #[expect(clippy::doc_markdown, reason = "the help is no Markdown")]
+    client: Option<String>,
+    /// With --compose: let the containers write to this host's folders instead of copies, and use
+    /// its sockets, its devices and external volumes
     #[arg(long, requires = "compose")]
     allow_mounts: bool,
     /// With --compose: open the copy's networks, so that the containers reach this host, the
@@ -94,6 +97,7 @@ pub struct Checked {
     directory: PathBuf,
     /// The variables from which the copy takes its secrets and configs.
     secret_variables: Variables,
+    copies: Vec<copies::PrivateCopy>,
 }
 
 impl Checked {
@@ -101,20 +105,19 @@ impl Checked {
         let plan = &self.plan;
         let front = Front {
             endpoints: (0..self.size).filter_map(|member| plan.endpoint(member)).collect(),
-            balancer: format!("{LAB_HOST}:{BALANCER_PORT}"),
-            url: format!("http://{LAB_HOST}:{PAGE_PORT}"),
+            balancer: format!("{LAB_SERVICE}:{BALANCER_PORT}"),
+            url: format!("http://{LAB_SERVICE}:{PAGE_PORT}"),
             hosts: plan.gateway_hosts(),
         };
         let interest = match plan.gateways[..] {
             [] => Interest::Impossible,
-            _ if plan.has_lab_host() => Interest::Possible,
+            _ if plan.has_lab_service() => Interest::Possible,
             _ => Interest::Likely,
         };
         Profile {
             names: plan.names(),
             is_started_by_lab: true,
             has_own_hosts: true,
-            command_cost: EXEC_COST,
             request_within: REQUEST_WITHIN,
             interest,
             front: Some(front),
@@ -145,7 +148,13 @@ impl ComposeArgs {
         cleanup::remove_abandoned();
         let exported = || std::env::var(IMAGE_VARIABLE).ok().filter(|image| !image.is_empty());
         let image = self.relay_image.clone().or_else(exported);
+        let choice = |name: &String| client::Choice {
+            name: name.clone(),
+            is_present_image: preflight::has_image(name),
+            folder: directory.display().to_string().replace('$', "$$"),
+        };
         let wishes = Wishes {
+            client: self.client.as_ref().map(choice),
             services: self.services.clone(),
             etcd_services: self.etcd_services.clone(),
             allows_mounts: self.allow_mounts,
@@ -156,7 +165,8 @@ impl ComposeArgs {
             image: image.unwrap_or_else(|| USUAL_IMAGE.to_owned()),
             taken_subnets: preflight::taken_subnets()?,
         };
-        let wanted: Vec<_> = self.services.iter().chain(&self.etcd_services).collect();
+        let wanted: Vec<_> =
+            self.services.iter().chain(&self.etcd_services).chain(&self.client).collect();
         let plan = |variables: &[_]| {
             let model = model::read(&self.files, &wanted, variables)?;
             credentials::search_model(&model);
@@ -165,23 +175,27 @@ impl ComposeArgs {
         // Only a file without etcd may interpolate the lab's addresses.
         let gateway = plan::Gateway::of_lab(cluster.size);
         let endpoints: Vec<_> = (0..cluster.size).map(|member| gateway.endpoint(member)).collect();
-        let balancer = format!("{LAB_HOST}:{BALANCER_PORT}");
+        let balancer = format!("{LAB_SERVICE}:{BALANCER_PORT}");
         let addresses = [("ETCD_ENDPOINTS", endpoints.join(",")), ("ETCD_BALANCER", balancer)];
         let mut plan = match plan(&addresses)? {
-            first if first.has_lab_host() => first,
+            first if first.has_lab_service() => first,
             _ => plan(&[])?,
         };
         let secret_variables = scope.resolve_variables(&mut plan.model)?;
         preflight::check_images(&plan)?;
-        let mounted = mounts::all_read_only_paths(&plan.model).filter(|_| !self.allow_mounts);
+        let mounted = mounts::all_read_only_paths(&plan.model).chain(copies::roots(&plan.model));
+        let mounted = mounted.filter(|_| !self.allow_mounts);
         let files = SECTIONS.into_iter().flat_map(|section| mounts::files(&plan.model, section));
         let examining = mounts::examine_all(mounted.chain(files).collect(), &plan.image);
         let examined = runtime::runtime().block_on(examining)?;
         credentials::search_files(&plan.model, &examined);
+        let mut copies = Vec::new();
         if !self.allow_mounts {
             refusals::check_mounts(&plan.model, &examined)?;
+            copies = copies::plan(&plan.model, &examined);
         }
+        plan.notes.extend(copies::note(&copies));
         plan.notes.iter().for_each(|note| output::progress(note));
-        Ok(Some(Checked { plan, size: cluster.size, directory, secret_variables }))
+        Ok(Some(Checked { plan, size: cluster.size, directory, secret_variables, copies }))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::model::{entries, replicas, text};
 use super::plan::Plan;
-use super::separation::{built_images, short_name};
+use super::plan::separation::{built_images, short_name};
 use crate::lab::report::secrets::output;
 use crate::shared::docker::{self, docker};
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub fn taken_subnets() -> Result<Vec<String>, String> {
     Ok(String::from_utf8_lossy(&found.stdout).split_whitespace().map(str::to_owned).collect())
 }
 
-fn has_image(image: &str) -> bool {
+pub fn has_image(image: &str) -> bool {
     docker(&["image", "inspect", "--format", "{{.Id}}", "--", image]).is_ok()
 }
 

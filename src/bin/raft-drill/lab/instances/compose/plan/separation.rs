@@ -1,7 +1,7 @@
 //! Turns the user's project into a copy that shares no name, port, network or volume with the
 //! original, so that both can run at once.
 
-use super::model::{entries, entries_mut, items, remove, replicas, text};
+use crate::lab::instances::compose::model::{entries, entries_mut, items, remove, replicas, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -134,9 +134,18 @@ fn fixed_addresses<'m>(model: &'m Value, network: &'m str) -> impl Iterator<Item
     joined.filter_map(|joined| joined["ipv4_address"].as_str().or(joined["ipv6_address"].as_str()))
 }
 
+/// The setting `networks` with which a service of the lab joins the `networks` of `model`.
+pub fn spare_places<'n>(model: &Value, networks: impl Iterator<Item = &'n String>) -> Value {
+    let place = |name: &String| {
+        let address = spare_address(model, name);
+        (name.clone(), address.map_or(json!({}), |address| json!({"ipv4_address": address})))
+    };
+    Value::Object(networks.map(place).collect())
+}
+
 /// The highest free address of `network`, if its services have fixed addresses. A container that
 /// the lab adds starts first, so docker would give it an address that a service claims later.
-pub fn spare_address(model: &Value, network: &str) -> Option<Ipv4Addr> {
+fn spare_address(model: &Value, network: &str) -> Option<Ipv4Addr> {
     let fixed: Vec<Ipv4Addr> =
         fixed_addresses(model, network).filter_map(|address| address.parse().ok()).collect();
     let pools = items(&model["networks"][network]["ipam"]["config"]);

@@ -1,18 +1,28 @@
 //! Decides what a run makes of the user's project: its instances, the gateways that take the place
 //! of its etcd, and the model that Compose starts.
+//!
+//! `etcd` recognises the members, `client` adds the service of `--client`, `refusals` stops what
+//! could do harm, `separation` makes the copy, `confinement` closes its networks, and `copies`
+//! replaces its writable mounts.
 
-use super::model::{entries, entries_mut, items, remove, replicas, text};
-use super::mounts::Examinations;
-use super::{confinement, etcd, refusals, separation};
+pub mod client;
+mod confinement;
+pub mod copies;
+mod etcd;
+pub mod refusals;
+pub mod separation;
+
 use crate::lab::history::InstanceId;
+use crate::lab::instances::compose::model::{entries, entries_mut, items, remove, replicas, text};
+use crate::lab::instances::compose::mounts::Examinations;
 use serde_json::{Value, json};
 
 /// The name of the gateway in a project without etcd.
-pub const LAB_HOST: &str = "raft-lab";
+pub const LAB_SERVICE: &str = "raft-lab";
 pub const PAGE_PORT: u16 = 2378;
 /// The load balancer's port, which is also the default port of etcd's gateway.
 pub const BALANCER_PORT: u16 = 23790;
-/// The client ports of the members at [`LAB_HOST`].
+/// The client ports of the members at [`LAB_SERVICE`].
 const MEMBER_PORTS: [u16; 9] = [2379, 22379, 32379, 42379, 52379, 12379, 12380, 12381, 12382];
 
 /// The user's options, and the facts of the host, from which a plan follows.
@@ -22,6 +32,7 @@ pub struct Wishes {
     pub services: Vec<String>,
     /// The services to replace. If there are none, the members of etcd are recognised.
     pub etcd_services: Vec<String>,
+    pub client: Option<client::Choice>,
     pub allows_mounts: bool,
     pub allows_network: bool,
     pub restarts_instances: bool,
@@ -61,7 +72,7 @@ impl Gateway {
     pub fn of_lab(size: usize) -> Self {
         let members = MEMBER_PORTS.into_iter().zip((0..size).map(Target::Member));
         let others = [(BALANCER_PORT, Target::Balancer), (PAGE_PORT, Target::Page)];
-        Self { service: LAB_HOST.to_owned(), ports: members.chain(others).collect() }
+        Self { service: LAB_SERVICE.to_owned(), ports: members.chain(others).collect() }
     }
 
     /// The `host:port` at which this gateway leads to `member`, or else its first port.
@@ -79,6 +90,9 @@ pub struct Plan {
     /// Empty if the instances are members themselves, because the lab's variables would send their
     /// own tools to the lab's cluster.
     pub gateways: Vec<Gateway>,
+    /// The services that may run the commands, in the order of preference. Without any, each
+    /// instance runs its own.
+    pub clients: Vec<String>,
     pub image: String,
     /// Whether the containers reach only each other.
     pub is_closed: bool,
@@ -102,12 +116,15 @@ impl Plan {
                 Gateway { service: name.clone(), ports: ports.map(|port| (port, to)).collect() }
             })
             .collect();
+        let taken = [&wishes.services[..], &replaced].concat();
+        let clients = wishes.client.as_ref().map(|choice| client::add(&mut model, choice, &taken));
+        let clients = clients.transpose()?.unwrap_or_default();
         let mut notes = Vec::new();
         if !gateways.is_empty() {
             let names: Vec<_> = gateways.iter().map(|gateway| gateway.endpoint(0)).collect();
             notes.push(format!("The lab's cluster replaces {}.", names.join(", ")));
         } else if !tests_members {
-            add_lab_host(&mut model)?;
+            add_lab_service(&mut model)?;
             gateways.push(Gateway::of_lab(wishes.size));
         }
         if let Some(name) =
@@ -137,7 +154,15 @@ impl Plan {
             service["restart"] = json!("always");
             service.get_mut("deploy").and_then(|deploy| remove(deploy, "restart_policy"));
         }
-        Ok(Self { model, instances, gateways, image: wishes.image.clone(), is_closed, notes })
+        Ok(Self {
+            model,
+            instances,
+            gateways,
+            clients,
+            image: wishes.image.clone(),
+            is_closed,
+            notes,
+        })
     }
 
     /// The name of each instance: that of its service, with a number if the service has replicas.
@@ -149,13 +174,20 @@ impl Plan {
         self.instances.iter().map(name).collect()
     }
 
+    /// The name by which the other containers of `project` reach the instance `id`.
+    pub fn host_name(&self, project: &str, id: InstanceId) -> String {
+        let Replica { service, number } = &self.instances[id.index()];
+        let is_alone = replicas(&self.model["services"][service]) == 1;
+        if is_alone { service.clone() } else { format!("{project}-{service}-{number}") }
+    }
+
     pub fn is_gateway(&self, service: &str) -> bool {
         self.gateways.iter().any(|gateway| gateway.service == service)
     }
 
     /// Whether the lab has added its own gateway, because the project has no etcd.
-    pub fn has_lab_host(&self) -> bool {
-        self.is_gateway(LAB_HOST)
+    pub fn has_lab_service(&self) -> bool {
+        self.is_gateway(LAB_SERVICE)
     }
 
     /// The names and fixed addresses under which the containers may call the gateways.
@@ -231,16 +263,15 @@ fn replaced(model: &Value, wishes: &Wishes) -> Result<Option<Vec<String>>, Strin
     Ok(Some(names))
 }
 
-/// Adds the service [`LAB_HOST`], on all networks.
-fn add_lab_host(model: &mut Value) -> Result<(), String> {
-    if model["services"].get(LAB_HOST).is_some() {
-        return Err(format!("the lab needs the name {LAB_HOST} for itself: rename that service"));
+/// Adds the service [`LAB_SERVICE`], on all networks.
+fn add_lab_service(model: &mut Value) -> Result<(), String> {
+    if model["services"].get(LAB_SERVICE).is_some() {
+        return Err(format!(
+            "the lab needs the name {LAB_SERVICE} for itself: rename that service"
+        ));
     }
-    let joined = entries(&model["networks"]).map(|(name, _)| {
-        let address = separation::spare_address(model, name);
-        (name.clone(), address.map_or(json!({}), |address| json!({"ipv4_address": address})))
-    });
-    model["services"][LAB_HOST] = json!({"networks": Value::Object(joined.collect())});
+    let networks = separation::spare_places(model, entries(&model["networks"]).map(|it| it.0));
+    model["services"][LAB_SERVICE] = json!({"networks": networks});
     Ok(())
 }
 
@@ -310,7 +341,7 @@ mod tests {
         assert_eq!(services["store"]["image"], "ours");
         assert_eq!(services["store"]["networks"]["default"]["aliases"][0], "kv");
         assert_eq!(services["app"]["depends_on"]["store"]["condition"], "service_started");
-        assert!(!plan.has_lab_host());
+        assert!(!plan.has_lab_service());
         assert_eq!(plan.notes, ["The lab's cluster replaces store:2379.", confinement::CLOSED]);
     }
 
@@ -359,7 +390,7 @@ mod tests {
     fn options_allow_a_mount_a_restart_and_an_etcd_with_tls() {
         let model = project(json!({
             "etcd": {"command": ["etcd", "--listen-client-urls", "https://0.0.0.0:2379"]},
-            "app": {"scale": 2, "volumes": [{"type": "bind", "source": "/srv"}]},
+            "app": {"scale": 2, "volumes": [{"type": "bind", "source": "/run/db.sock"}]},
         }));
         let refusal = |wishes: &Wishes| Plan::new(model.clone(), wishes).unwrap_err();
         assert!(refusal(&wishes("app")).contains("--tls"));
@@ -378,7 +409,7 @@ mod tests {
             let Plan { model, notes, .. } = plan.unwrap();
             assert_ne!(model["networks"]["default"]["driver"], "macvlan");
             assert_eq!(model["networks"]["default"]["internal"].is_null(), allows_network);
-            assert_eq!(model["services"][LAB_HOST]["dns"].is_null(), allows_network);
+            assert_eq!(model["services"][LAB_SERVICE]["dns"].is_null(), allows_network);
             assert_eq!(notes.concat().contains("--allow-network"), !allows_network);
         }
     }

@@ -1,6 +1,6 @@
 //! Recognises the services that are members of etcd or of raft-node, and their client ports.
 
-use super::model::{entries, items, replicas, text};
+use crate::lab::instances::compose::model::{entries, items, replicas, text};
 use serde_json::Value;
 
 const USUAL_PORT: u16 = 2379;

@@ -1,24 +1,25 @@
 //! The settings with which a copy of the project could harm what is the user's, or with which the
 //! lab cannot work.
 
-use super::model::{entries, items, replicas, text};
-use super::mounts::{Examinations, read_only_paths};
+use crate::lab::instances::compose::model::{entries, items, replicas, text};
+use crate::lab::instances::compose::mounts::{
+    COPY_BYTES_MAX, Examinations, Kind, is_harmless_device, is_writable_bind, read_only_paths,
+};
 use serde_json::Value;
 
 const ALLOW: &str = "The faults could damage what is there. Give --allow-mounts, or change the \
                      settings in a second --compose file, as with `volumes: !override […]`";
-/// Every container has these devices anyway.
-const HARMLESS_DEVICES: [&str; 4] = ["/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"];
 /// The capabilities that act on the host's kernel, and not on the container's own namespaces.
 const HOST_CAPABILITIES: [&str; 5] = ["ALL", "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "SYS_TIME"];
 
 /// Refuses the mounts and privileges through which a container could change what outlasts the run.
-/// `examined` says what the read-only mounts hold, as far as that is known.
+/// `examined` says what the mounted paths hold, as far as that is known.
 pub fn check_mounts(model: &Value, examined: &Examinations) -> Result<(), String> {
     let mut found = Vec::new();
     for (name, service) in entries(&model["services"]).filter(|(_, it)| replicas(it) > 0) {
-        let mounts = items(&service["volumes"]).filter_map(|mount| lasting_mount(model, mount));
-        let paths = read_only_paths(model, service).filter(|it| !HARMLESS_DEVICES.contains(it));
+        let mounts =
+            items(&service["volumes"]).filter_map(|mount| lasting_mount(model, mount, examined));
+        let paths = read_only_paths(model, service).filter(|it| !is_harmless_device(it));
         let hazards = paths
             .filter_map(|path| Some(format!("{path:?}, {}", examined.get(path)?.hazard.as_ref()?)));
         let borrowed = items(&service["volumes_from"])
@@ -35,21 +36,28 @@ pub fn check_mounts(model: &Value, examined: &Examinations) -> Result<(), String
     Err(format!("the project shares storage or devices with this host:{}\n{ALLOW}", found.concat()))
 }
 
-fn lasting_mount(model: &Value, mount: &Value) -> Option<String> {
+/// A writable bind mount lasts only if the lab cannot copy it.
+fn lasting_mount(model: &Value, mount: &Value, examined: &Examinations) -> Option<String> {
     let source = text(&mount["source"]);
-    let is_writable = mount["read_only"] != true || mount["bind"]["recursive"] == "writable";
+    let written = examined.get(source).filter(|_| is_writable_bind(mount));
     let volume = &model["volumes"][source];
     let options = &volume["driver_opts"];
     let is_memory = options["type"] == "tmpfs" && !text(&options["o"]).contains("bind");
     let is_local = matches!(text(&volume["driver"]), "" | "local")
         && (entries(options).next().is_none() || is_memory);
     match text(&mount["type"]) {
-        "bind" if HARMLESS_DEVICES.contains(&source) => None,
+        "bind" if is_harmless_device(source) => None,
         // A read-only mount of a socket still takes commands.
         "bind" if source.rsplit('.').next() == Some("sock") => {
             Some(format!("the socket {source:?}"))
         }
-        "bind" if is_writable => Some(format!("{source:?}, as a writable bind mount")),
+        "bind" if let Some(found) = written.filter(|it| it.kind == Kind::Channel) => {
+            Some(format!("{source:?}, {}", found.hazard.as_deref().unwrap_or("which is no file")))
+        }
+        "bind" if written.is_some_and(|found| found.is_large) => Some(format!(
+            "{source:?} without `:ro`, and the lab copies no more than {} GiB of a mount",
+            COPY_BYTES_MAX >> 30
+        )),
         "volume" if volume["external"] == true => {
             Some(format!("the external volume {:?}", volume["name"].as_str().unwrap_or(source)))
         }
@@ -129,8 +137,17 @@ mod tests {
     use serde_json::json;
 
     fn check_mounts(model: &Value) -> Result<(), String> {
-        let found = |what: &str| Examination { hazard: Some(what.to_owned()), content: None };
-        let examined = [("/run/db", found("a socket")), ("/dev/null", found("a device"))];
+        let found = |kind, what: &str| Examination {
+            kind,
+            hazard: Some(what.into()),
+            ..Default::default()
+        };
+        let examined = [
+            ("/run/db", found(Kind::Channel, "a socket")),
+            ("/dev/null", found(Kind::Channel, "a device")),
+            ("/run", found(Kind::Folder, "a folder with the socket")),
+            ("/huge", Examination { kind: Kind::Folder, is_large: true, ..Default::default() }),
+        ];
         super::check_mounts(model, &examined.map(|(path, it)| (path.to_owned(), it)).into())
     }
 
@@ -176,7 +193,17 @@ mod tests {
             "cloud": {"driver": "rexray"},
         });
         for (kind, source, is_read_only, named) in [
-            ("bind", "/home/a/data", false, Some("/home/a/data")),
+            ("bind", "/home/a/data", false, None),
+            (
+                "bind",
+                "/huge",
+                false,
+                Some("\"/huge\" without `:ro`, and the lab copies no more than 1 GiB"),
+            ),
+            ("bind", "/huge", true, None),
+            ("bind", "/run", false, None),
+            ("bind", "/run", true, Some("a folder with the socket")),
+            ("bind", "/run/db", false, Some("a socket")),
             ("bind", "/home/a/data", true, None),
             ("bind", "/var/run/docker.sock", true, Some("docker.sock")),
             ("volume", "own", false, None),

@@ -1,6 +1,6 @@
 //! Closes the networks of the copy, so that its containers reach only each other (ADR 64).
 
-use super::model::{entries, entries_mut, items, remove, text};
+use crate::lab::instances::compose::model::{entries, entries_mut, items, remove, text};
 use serde_json::{Value, json};
 
 pub const CLOSED: &str = "The copy's networks are closed, so its containers reach neither this \
