@@ -5,6 +5,7 @@ raft-node must exist.
 """
 
 import json
+import os
 import re
 import select
 import shlex
@@ -92,11 +93,92 @@ def docker_alone(folder):
 
 
 def redis(folder):
-    header = (EXAMPLES / "redis/compose.yml").read_text()
-    command = re.search(r"#   (raft-drill .*\\\n)#(.*)", header).expand(r"\1\2")
-    output = run(f"{command} --report {folder}", EXAMPLES / "redis", 1)
-    assert "FAILED write-lost: redis1, at fault 1, isolate instance 1" in output, output
-    assert "never called the cluster" in output, output
+    (folder / "examples").symlink_to(ROOT / "examples")
+    page = (ROOT / "docs/lab.md").read_text()
+    assert (EXAMPLES / "redis/lab.yml").read_text().partition("\n")[2] in page
+    assert (EXAMPLES / "redis/writer.py").read_text().rpartition("\n\n")[2] in page
+    for options in ["redis/lab.yml", "redis/writer.yml"]:
+        [command] = block("docs/lab.md", options)
+        output = run(command, folder, 1)
+        assert "FAILED write-lost: redis1, at fault 1, isolate instance 1 (redis1)" in output, output
+        assert "acknowledged writes while the others could not reach it" in output, output
+        assert "never called the cluster" in output, output
+        assert "+switch-master" in (folder / "lab-report/sentinel-1.log").read_text()
+        assert "MASTER MODE enabled" in (folder / "lab-report/report.html").read_text()
+
+
+def project_of_files(folder: Path, **more: dict) -> str:
+    """Two instances without a server, whose probes share a folder. Returns the lab's command."""
+    app = {"image": "debian:bookworm-slim", "command": ["sleep", "infinity"], "scale": 2}
+    app |= {"volumes": ["./data:/data"]} | more.pop("app", {})
+    (folder / "compose.yml").write_text(json.dumps({"services": {"app": app} | more}))
+    probes = "--write 'echo $LAB_NUMBER >>/data/numbers' --read 'cat /data/numbers'"
+    return f"raft-drill lab run --compose compose.yml --service app {probes}"
+
+
+def wrap_docker(folder: Path, script: str) -> str:
+    """Returns a PATH whose `docker` runs `script` first."""
+    (folder / "docker").write_text(f'#!/bin/sh\n{script}\nexec {shutil.which("docker")} "$@"\n')
+    (folder / "docker").chmod(0o755)
+    return f"{folder}:{os.environ['PATH']}"
+
+
+def runner_and_copies(folder: Path) -> None:
+    """The first process reaps no orphan, and each health check leaves one."""
+    (folder / "data").mkdir()
+    for name in ["data/kept", "a.conf"]:
+        (folder / name).write_text("original\n")
+        os.chown(folder / name, 7, 7)
+    os.chown(folder / "data", 7, 7)
+    mounts = ["./data:/data", "./a.conf:/a.conf", "./data/kept:/kept:ro"]
+    check = {"test": ["CMD-SHELL", "sleep 600 & true"], "interval": "1h"}
+    app = {"user": "7", "read_only": True, "volumes": mounts, "healthcheck": check}
+    verify = (
+        "test $(id -u) = 7 && echo changed | tee -a /data/kept >>/a.conf && grep -q changed /kept"
+        " && grep -q original /a.conf && test $(ls -d /proc/[0-9]* | wc -l) -lt 20"
+    )
+    command = f"{project_of_files(folder, app=app)} --verify '{verify}'"
+    path = wrap_docker(folder, f'test "$1" != exec || echo >>{folder}/calls')
+    output = run(f"{command} --scenario kill-instance:1:3s", folder, 0, PATH=path)
+    assert f'private copies of "{folder}/a.conf", "{folder}/data"' in output, output
+    assert (folder / "calls").read_text() == "\n" * 3, "one call for each start of a container"
+    files = [folder / "a.conf", *(folder / "data").iterdir()]
+    assert [file.read_text() for file in files] == ["original\n"] * 2
+    run(f"{command} --scenario kill-instance:1:3s --allow-mounts", folder, 0)
+    assert (folder / "a.conf").read_text() == "original\nchanged\n"
+
+
+def stalled_runner(folder: Path) -> None:
+    """The way to the surviving instance is blocked for longer than the user's limit."""
+    command = f"{project_of_files(folder)} --max-downtime-s 3 --scenario kill-instance:1:15s"
+    lab, project = start_until(command, folder, "fault 1 of 1")
+    [survivor] = docker("ps", "--quiet", f"--filter=name={project}-app-2")
+    [carrier] = subprocess.check_output(["pgrep", "-f", f"docker exec .* {survivor}"]).split()
+    os.kill(int(carrier), signal.SIGSTOP)
+    time.sleep(6)
+    os.kill(int(carrier), signal.SIGCONT)
+    output = lab.communicate()[0]
+    assert lab.returncode == 75 and "own probes were delayed" in output, output
+
+
+def client_from_an_image(folder: Path) -> None:
+    """The instances have no shell, and the client runs a script of the project's folder."""
+    (folder / "writer").write_text('while read n; do echo $n >>/tmp/n && echo $n; done\n')
+    node = {"image": "raft-node", "entrypoint": ["raft-drill", "lab", "relay"], "stdin_open": True}
+    node |= {"scale": 2, "healthcheck": {"disable": True}}
+    (folder / "compose.yml").write_text(json.dumps({"services": {"app": node}}))
+    command = "raft-drill lab run --compose compose.yml --service app --scenario kill-instance:1:3s"
+    command += " --writer 'sh writer' --read 'cat /tmp/n' --ready 'getent hosts $LAB_HOST'"
+    assert "none lost" in run(f"{command} --client debian:bookworm-slim", folder, 0)
+    assert "no service \"ap\"" in type_in(f"{command} --client ap", folder, 2)
+
+
+def failed_init_container(folder: Path) -> None:
+    setup = {"image": "debian:bookworm-slim", "command": ["sh", "-c", "echo no schema; exit 3"]}
+    command = f"{project_of_files(folder, setup=setup)} --scenario kill-instance:1:3s"
+    named = "setup-1 has failed with the exit code 3 (its last line is: no schema)"
+    assert f"The container {named}" in run(command, folder, 0), "the service does not need it"
+    assert f"Void: the container {named}" in run(f"{command} --leads false", folder, 75)
 
 
 def skipped_fault(folder: Path) -> None:
@@ -165,9 +247,7 @@ def refused_freezer(folder):
     """An engine that forbids --pid=host loses only the freeze."""
     copy_of_election(folder)
     refuse = 'case "$*" in *--pid=host*) echo forbidden >&2; exit 125;; esac'
-    (folder / "docker").write_text(f'#!/bin/sh\n{refuse}\nexec {shutil.which("docker")} "$@"\n')
-    (folder / "docker").chmod(0o755)
-    command = f"PATH={folder}:$PATH PROGRAM=careful {ELECTION} --scenario"
+    command = f"PATH={wrap_docker(folder, refuse)} PROGRAM=careful {ELECTION} --scenario"
     assert "leave freeze-instance out" in run(f"{command} freeze-instance", folder, 75)
     assert "Passed: 1 failover" in run(f"{command} kill-instance", folder, 0)
 
@@ -335,6 +415,7 @@ def secrets_and_shared_variables(folder: Path) -> None:
     command = ELECTION.replace(":8000", "http://me:leak-3@localhost:8000")
     output = run(f"{command} --compose more.yml --scenario cut-off", folder, 1)
     assert "replaces etcd:2379" in output, output
+    assert (folder / "lab-report/app-1.log").exists()
     for text in [output, *(file.read_text() for file in (folder / "lab-report").iterdir())]:
         assert "told [redacted] [redacted]" in text and "leak" not in text, text
     (folder / ".env").write_text('DB_PASSWORD="leak-4\n')
@@ -345,7 +426,7 @@ def secrets_and_shared_variables(folder: Path) -> None:
 def start_until(command, folder, part):
     """Starts a lab, and returns it with its project once it has printed `part`."""
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    lab = subprocess.Popen(command.split(), cwd=folder, **streams, text=True)
+    lab = subprocess.Popen(shlex.split(command), cwd=folder, **streams, text=True)
     output = ""
     while part not in output:
         output += (line := lab.stdout.readline())
@@ -372,6 +453,8 @@ def interruptions(folder):
 
 def bad_input(folder):
     app = {"image": "raft-node", "entrypoint": ["etcdctl"], "scale": 2}
+    with (folder / "huge").open("w") as huge:
+        huge.truncate(2 << 30)
     (folder / "bare").mkdir()
     (folder / "bare/docker").write_text('#!/bin/sh\ntest "$1" != compose\n')
     (folder / "bare/docker").chmod(0o755)
@@ -379,7 +462,7 @@ def bad_input(folder):
     for change, variables, part in [
         ({"scale": 1}, {}, "at least two containers"),
         ({"image": "raft-node-test-absent", "pull_policy": "never"}, {}, "raft-node-test-absent"),
-        ({"volumes": ["./data:/data"]}, {}, "--allow-mounts"),
+        ({"volumes": ["./huge:/data"]}, {}, "no more than 1 GiB"),
         ({"no_such_key": 1}, {}, "no_such_key"),
         ({}, {"NODE_IMAGE": "raft-node-test-absent"}, "never pulled"),
         ({}, {"PATH": str(folder)}, "needs docker"),
@@ -401,4 +484,5 @@ for alone in [bad_input, interruptions, busy_health_check, own_members, patroni,
 with ThreadPoolExecutor(3) as pool:
     walks = [careful_service, readme, exiting_service, lost_container, redis, beside_the_original]
     walks += [refused_freezer, closed_networks, failed_start, mounted_socket, unusual_project]
+    walks += [runner_and_copies, stalled_runner, client_from_an_image, failed_init_container]
     list(pool.map(in_own_folder, [*walks, skipped_fault, secrets_and_shared_variables]))

@@ -1,8 +1,6 @@
 # Redis with Sentinel. Replication is asynchronous, so an isolated primary acknowledges writes that
-# the new primary never gets, as Jepsen showed (https://aphyr.com/posts/283-jepsen-redis):
-#
-#   raft-drill lab run --compose compose.yml --service redis1,redis2,redis3 --scenario isolate \
-#       --write 'redis-cli -e rpush orders $LAB_NUMBER' --read 'redis-cli -e lrange orders 0 -1'
+# the new primary never gets, as Jepsen showed (https://aphyr.com/posts/283-jepsen-redis).
+# lab.yml and writer.yml have the options of the lab.
 #
 # The addresses are fixed, because Sentinel stalls while the name of a dead server does not resolve.
 
@@ -30,6 +28,12 @@ services:
     depends_on: [redis1, redis2, redis3]
     deploy:
       replicas: 3
+
+  # A box with the clients, for `docker compose run tools`.
+  tools:
+    build: .
+    profiles: [tools]
+    volumes: ["./writer.py:/writer.py:ro"]
 
 networks:
   default:
