@@ -1,10 +1,11 @@
 //! What a run must have proved to pass, and the sentence that says what it has proved.
 
-use super::probes::{Downtime, Failover, Lack, Turn};
+use super::probes::{Failover, Lack, Turn};
 use super::{Audit, Judgement, seconds, thousands};
 use crate::lab::faults::Kind;
 use crate::lab::history::{Cue, Fault, History, InstanceId, Ms};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 const NO_LEADER_FAULT: &str = "no failover was tested, because no fault deposed the leader: add \
                                kill-instance:leader to --scenario";
@@ -105,20 +106,16 @@ pub fn missed_rate(history: &History) -> Option<String> {
 /// What the run has proved, or `None` if the lab was to look at neither failovers nor writes.
 pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
     let Judgement { failovers, turns, downtimes, audit, .. } = judgement;
-    let longest = tested(failovers).map(|failover| failover.took).max().map(seconds);
-    let of_failovers = match (tested(failovers).count(), longest) {
+    let takeover = longest(tested(failovers).map(|it| it.took - it.delay..it.took));
+    let of_failovers = match (tested(failovers).count(), takeover) {
         (1, Some(time)) => Some(format!("1 failover, in {time}")),
         (count, Some(time)) => Some(format!("{count} failovers, the longest {time}")),
         (_, None) => {
             (history.needs_failover() && turns.is_empty()).then(|| "no tested failover".into())
         }
     };
-    let longest = |time: fn(&Downtime) -> Ms| downtimes.iter().flatten().map(time).max();
-    let own = longest(|it| it.own).unwrap_or_default();
-    let delayed = longest(|it| it.own + it.with_lab).filter(|time| *time >= own + DELAY_SHOWN);
-    let pause = seconds(own)
-        + &delayed
-            .map_or_default(|time| format!(", or {} with the lab's own delay", seconds(time)));
+    let pauses = downtimes.iter().flatten().map(|it| it.own..it.own + it.with_lab);
+    let pause = longest(pauses).unwrap_or_else(|| seconds(0));
     let of_turns = coverage(history, turns).map(|all| format!("{all}; longest pause {pause}"));
     let of_lost = match audit.lost.len() {
         0 if !audit.differences.is_empty() => "missing at some instances".to_owned(),
@@ -140,6 +137,13 @@ pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
     let parts =
         [of_failovers, of_turns, history.course.asks_write.then_some(of_writes), of_staleness];
     parts.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
+}
+
+/// The longest of some times, each of which ranges from without the lab's own delay to with it.
+fn longest(times: impl Iterator<Item = Range<Ms>>) -> Option<String> {
+    let time = times.reduce(|all, one| all.start.max(one.start)..all.end.max(one.end))?;
+    let delayed = format!(", or {} with the lab's own delay", seconds(time.end));
+    Some(seconds(time.start) + if time.end >= time.start + DELAY_SHOWN { &delayed } else { "" })
 }
 
 fn counted(count: usize, thing: &str) -> String {

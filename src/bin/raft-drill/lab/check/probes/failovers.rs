@@ -22,6 +22,8 @@ pub struct Failover {
     pub took: Ms,
     /// The part of `took` in which the cluster was available.
     pub took_while_served: Ms,
+    /// The part of `took` that may be the lab's own delay.
+    pub delay: Ms,
     /// Why the failover does not count as tested.
     pub lack: Option<Lack>,
 }
@@ -93,7 +95,8 @@ impl Inquiry<'_, '_> {
         };
         let time = successor.map_or_else(|| self.longest_vacancy(window), |at| fault.from..at);
         let took_while_served = self.service.within(&time).length();
-        Some(Failover { fault: fault.id, took: time.end - time.start, took_while_served, lack })
+        let (took, delay) = (time.end - time.start, self.delays.during(time));
+        Some(Failover { fault: fault.id, took, took_while_served, delay, lack })
     }
 
     /// `leader-stayed`: a leader outlasts a fault that was to last until a takeover.

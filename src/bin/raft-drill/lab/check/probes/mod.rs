@@ -160,12 +160,16 @@ impl<'c, 'r> Inquiry<'c, 'r> {
 
     /// Whether a gap stays within its limit only because the lab's own delay does not count.
     fn is_excused_by_delays(&self) -> bool {
-        let delays = self.delays.without(&self.case.history.fault_times(Fault::is_paired));
+        let is_excused = |gap: &Gap, uncounted: fn(&Fault) -> bool| {
+            let delays = self.delays.within(&gap.time);
+            let excused = delays.without(&self.case.history.fault_times(uncounted)).length();
+            (gap.counted..gap.counted + excused).contains(&gap.allowed)
+        };
         let long = self.pauses.iter().filter(|pause| pause.end - pause.start > self.allowance);
-        let gaps = long.map(|pause| self.gap(pause)).chain(self.downtimes());
-        gaps.chain(self.leaderless_periods()).any(|Gap { time, counted, allowed }| {
-            (counted..counted + delays.during(time)).contains(&allowed)
-        })
+        let of_all = long.map(|pause| self.gap(pause)).chain(self.downtimes());
+        let mut of_instances = self.absences().into_iter().chain(self.refusals());
+        of_all.chain(self.leaderless_periods()).any(|gap| is_excused(&gap, Fault::is_paired))
+            || of_instances.any(|(_, gap)| is_excused(&gap, |_| true))
     }
 
     /// Whether the application's outage `gap` is still going on, and could still end within its

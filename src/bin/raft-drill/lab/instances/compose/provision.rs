@@ -111,7 +111,11 @@ fn transfer(Transfer { from, to, parts }: &Transfer) -> Result<(), String> {
 /// left out, because they lead to the host.
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let failed = |why: io::Error| format!("cannot copy \"{}\": {why}", from.display());
-    let original = from.symlink_metadata().map_err(failed)?;
+    let original = match from.symlink_metadata() {
+        // The user's own project may be running, and removing its files.
+        Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found.map_err(failed)?,
+    };
     let own = || lchown(to, Some(original.uid()), Some(original.gid()));
     if original.is_symlink() {
         let linked = fs::read_link(from).and_then(|target| symlink(target, to));
