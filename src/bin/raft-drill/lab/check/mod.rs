@@ -52,6 +52,8 @@ pub struct Judgement {
     pub notes: Vec<String>,
     /// Why the probes' answers make the run inconclusive even if there is no finding.
     pub unsettled: Option<&'static str>,
+    /// Whether the lab held probes up for more than half of the time since the first fault.
+    pub is_mostly_delayed: bool,
 }
 
 /// Applies all rules to `history`.

@@ -17,6 +17,8 @@ const HELD: &str =
     "the lab was slow to accept the application's connections: is this host too busy?";
 const BLURRED: &str = "a takeover or a downtime exceeded its limit, but the lab or its \
                        cluster stalled meanwhile: is this host too busy?";
+const SLOW_PROBES: &str = "the lab's own probes were delayed for most of the run: use a quieter \
+     host, or give --writer for a client that starts slowly";
 const NO_LIMIT: &str = "no limit was given";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
@@ -142,14 +144,16 @@ fn is_proved(history: &History, charges: &[Charge]) -> bool {
 fn gap(history: &History, standard: &Standard, judgement: &Judgement) -> Option<String> {
     let is_late = |call: &Call| !call.is_served() && call.sent + standard.limit > history.end;
     let idleness = || if history.etcd.calls.iter().any(is_late) { UNRECOVERED } else { IDLE };
+    let explain =
+        |why| if judgement.is_mostly_delayed { format!("{SLOW_PROBES} ({why})") } else { why };
     let gaps = [
         history.course.obstacle.clone(),
         proof::page(&judgement.audit),
         is_starved(history).then(|| STARVED.to_owned()),
         shortfall(history),
         judgement.unsettled.map(str::to_owned),
-        proof::unproved_writes(history, &judgement.audit),
-        proof::unproved_failover(history, judgement),
+        proof::unproved_writes(history, &judgement.audit).map(explain),
+        proof::unproved_failover(history, judgement).map(explain),
         standard.is_delayed(history, judgement).then(|| DELAYED.to_owned()),
         standard.is_blurred(history, judgement).then(|| BLURRED.to_owned()),
         (!history.stands_alone() && is_idle(history)).then(|| idleness().to_owned()),

@@ -4,7 +4,7 @@
 use crate::lab::etcd::rules::key_pattern;
 use crate::lab::etcd::rules::work::BUSY_TIMES;
 use crate::lab::history::{
-    Answer, Answers, History, Instance, InstanceId, Ms, Process, Read, Roster, Times,
+    Answer, Answers, History, Instance, InstanceId, Ms, Process, Read, Roster, SHARED_AMONG, Times,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +91,7 @@ impl Awaited {
             Self::LateRequest if history.course.expects_calls => {
                 "a request to the cluster, for at most 10 s".to_owned()
             }
-            Self::LateRequest => "the instances to run for 3 s".to_owned(),
+            Self::LateRequest => "the instances to run for a few seconds".to_owned(),
         }
     }
 }
@@ -128,7 +128,9 @@ pub fn awaited(history: &History, now: Ms) -> Option<Awaited> {
     } else if let Some((id, _)) = late {
         Some(Awaited::AllReady(id))
     } else if !history.has_traffic() {
-        let wait = if course.expects_calls { GROWTH_MAX } else { QUIET };
+        let is_slow =
+            course.asks_write && history.ledger.acknowledged(0).nth(SHARED_AMONG).is_none();
+        let wait = if course.expects_calls || is_slow { GROWTH_MAX } else { QUIET };
         (now < up_since(history) + wait).then_some(Awaited::LateRequest)
     } else {
         (!is_steady(history, now)).then_some(Awaited::SteadyTraffic)

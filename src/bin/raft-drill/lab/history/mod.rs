@@ -42,11 +42,15 @@ const HOLD_MAX: Ms = 500;
 const LINES_MAX: usize = 200_000;
 /// A shorter delay of a probe is not recorded, because the writes are further apart by default.
 const DELAY_MIN: Ms = 50;
+/// A shorter wait for an acknowledgement is not recorded, because no later write overtakes it.
+const WAIT_MIN: Ms = 500;
 
 /// Instances share the writes if, within this time, the acknowledging instance changes
-/// [`CHANGES_MIN`] times. A handover changes it only once.
+/// [`CHANGES_MIN`] times. A handover changes it only once. If fewer than [`SHARED_AMONG`] writes
+/// are acknowledged in that time, as by a slow client, the time is that many times as long.
 const SHARED_WITHIN: Ms = 3000;
 const CHANGES_MIN: usize = 3;
+pub const SHARED_AMONG: usize = 8;
 
 /// The client name given to the lab's own load and to probes. Their calls are not recorded.
 pub const LAB: &str = "the lab";
@@ -73,6 +77,10 @@ pub struct History {
     /// The times in which the lab held a probe up, so that the instance could not answer it.
     #[serde(default)]
     pub delays: Log<(InstanceId, Range<Ms>)>,
+    /// The times in which an instance had a write, and let it wait for its acknowledgement. No
+    /// delay of a later write excuses these.
+    #[serde(default)]
+    pub waits: Log<(InstanceId, Range<Ms>)>,
     #[serde(skip)]
     pub etcd: Etcd,
     /// Why the history is incomplete, if it is. The run is then inconclusive.
@@ -257,8 +265,14 @@ impl History {
         let starts = std::iter::once(0).chain(self.faults.iter().map(|fault| fault.to));
         let ends = self.faults.iter().map(|fault| fault.from).chain([self.end]);
         starts.zip(ends).any(|(healed, end)| {
-            let recent = self.ledger.acknowledged(end.saturating_sub(SHARED_WITHIN));
-            let calm = recent.take_while(|entry| entry.ended <= end).filter(|it| it.sent >= healed);
+            let since = |time: Ms| {
+                let recent = self.ledger.acknowledged(end.saturating_sub(time).max(healed));
+                recent.take_while(move |it| it.ended <= end).filter(move |it| it.sent >= healed)
+            };
+            let mut calm = since(SHARED_WITHIN);
+            if calm.clone().count() < SHARED_AMONG {
+                calm = since(SHARED_AMONG as Ms * SHARED_WITHIN);
+            }
             let instances = calm.map(|entry| entry.instance);
             instances.clone().zip(instances.skip(1)).filter(|(a, b)| a != b).count() >= CHANGES_MIN
         })
@@ -356,6 +370,12 @@ impl History {
     pub fn add_delay(&mut self, id: InstanceId, time: Range<Ms>) {
         if time.end > time.start + DELAY_MIN && self.admits(size_of::<(InstanceId, Range<Ms>)>()) {
             self.delays.push((id, time));
+        }
+    }
+
+    pub fn add_wait(&mut self, id: InstanceId, time: Range<Ms>) {
+        if time.end > time.start + WAIT_MIN && self.admits(size_of::<(InstanceId, Range<Ms>)>()) {
+            self.waits.push((id, time));
         }
     }
 

@@ -21,6 +21,9 @@ use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+/// The beginning of each line that a writer has printed, in the history's output.
+pub const WRITER_LABEL: &str = "writer for ";
+
 /// The writes a second for each instance, unless `--write-rate` says otherwise.
 const USUAL_RATE: f64 = 10.0;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -92,10 +95,9 @@ impl Workload {
             tokio::select! {
                 biased;
                 Some(write) = writes.join_next() => {
-                    match write.expect("a write does not panic") {
-                        Ended::One(number) => window.end(number),
-                        Ended::Until(number) => window.end_until(number),
-                    }
+                    let Ended { number, delay, ends_earlier } = write.expect("no write panics");
+                    window.learn_delay(delay);
+                    if ends_earlier { window.end_until(number) } else { window.end(number) }
                     continue;
                 }
                 // Even a timer that is due waits for the next millisecond.
@@ -135,15 +137,16 @@ impl Workload {
         history.ledger.entries.push(Entry { number, instance, sent, ended, is_acknowledged });
         history.ledger.refusals.extend((!is_acknowledged).then(|| (instance, outcome.describe())));
         history.add_delay(instance, attempt.own_time(0));
+        if is_acknowledged {
+            history.add_wait(instance, sent + attempt.delay..ended);
+        }
         for line in &outcome.lines {
-            let line = format!("writer for {}: {}", history.name_of(instance), printable(line));
+            let line = format!("{WRITER_LABEL}{}: {}", history.name_of(instance), printable(line));
             history.add_output(ended, line);
         }
         self.pending_writes.fetch_sub(1, Relaxed);
-        match self.write {
-            Probe::Writer(_) if is_acknowledged => Ended::Until(number),
-            _ => Ended::One(number),
-        }
+        let ends_earlier = is_acknowledged && matches!(self.write, Probe::Writer(_));
+        Ended { number, delay: attempt.delay, ends_earlier }
     }
 
     async fn keep_reading(self: Arc<Self>, probe: Probe, instance: InstanceId, instances: usize) {
@@ -209,10 +212,13 @@ impl Workload {
     }
 }
 
-/// The writes that no longer hold up the next.
-enum Ended {
-    One(Number),
-    Until(Number),
+/// A write that no longer holds up the next.
+struct Ended {
+    number: Number,
+    /// The lab's own delay of the write.
+    delay: Ms,
+    /// Whether the earlier writes no longer hold up the next either.
+    ends_earlier: bool,
 }
 
 /// The list that a `read` has printed, and how it differs from the `previous` one.

@@ -4,11 +4,14 @@ use crate::lab::history::{Ms, Number};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A write that has been pending for this long no longer holds up the next.
+/// A write that has been pending for this long no longer holds up the next. Twice the lab's own
+/// delay is added, because more writes would only lengthen that delay.
 const OVERTAKE_AFTER: Ms = 500;
 /// The window lets each write take this long without lowering the rate.
 const LATENCY_S: f64 = 0.1;
 const WIDTH_MAX: usize = 32;
+/// The window narrows while the lab's own delay of a write is longer than this.
+const DELAY_MAX: Ms = 250;
 /// The number of hanging writes beyond which an instance gets only one write in
 /// [`OVERTAKE_AFTER`]. More would use up the connections of a database.
 const HANGING_MAX: usize = 20;
@@ -24,6 +27,10 @@ const NUMBERS_PER_MS: usize = 100;
 pub struct Window {
     /// How many writes may be young at once.
     width: usize,
+    /// The width that the rate calls for.
+    full_width: usize,
+    /// The lab's own delay of the latest write that has ended.
+    delay: Ms,
     /// When each write has started. A later write has a higher number.
     pending: BTreeMap<Number, Ms>,
 }
@@ -32,11 +39,17 @@ impl Window {
     pub fn new(writes_per_s: f64) -> Self {
         #[expect(clippy::cast_sign_loss, reason = "a rate is positive")]
         let width = ((writes_per_s * LATENCY_S).ceil() as usize).clamp(1, WIDTH_MAX);
-        Self { width, pending: BTreeMap::new() }
+        Self { width, full_width: width, delay: 0, pending: BTreeMap::new() }
     }
 
     pub fn begin(&mut self, number: Number, now: Ms) {
         self.pending.insert(number, now);
+    }
+
+    pub fn learn_delay(&mut self, delay: Ms) {
+        self.delay = delay;
+        let width = if delay > DELAY_MAX { self.width - 1 } else { self.width + 1 };
+        self.width = width.clamp(1, self.full_width);
     }
 
     pub fn end(&mut self, number: Number) {
@@ -52,7 +65,7 @@ impl Window {
     pub fn opens_at(&self) -> Ms {
         let is_full = self.pending.len() >= self.width + HANGING_MAX;
         let blocking = self.pending.values().nth_back(if is_full { 0 } else { self.width - 1 });
-        blocking.map_or(0, |started| started + OVERTAKE_AFTER)
+        blocking.map_or(0, |started| started + OVERTAKE_AFTER + 2 * self.delay)
     }
 }
 
@@ -110,6 +123,17 @@ mod tests {
         assert_eq!(play(500, 50), (30_000, 25));
         let (count, most) = play(1000, WRITE_WITHIN);
         assert!(count >= 120 && most <= 2 * WIDTH_MAX + 2 * HANGING_MAX, "{count}, {most}");
+    }
+
+    #[test]
+    fn writes_take_turns_while_the_lab_itself_delays_them() {
+        let mut window = Window::new(100.0);
+        window.begin(1, 0);
+        assert_eq!(window.opens_at(), 0);
+        (0..10).for_each(|_| window.learn_delay(1000));
+        assert_eq!(window.opens_at(), 2000 + OVERTAKE_AFTER);
+        window.learn_delay(DELAY_MAX);
+        assert_eq!(window.opens_at(), 0);
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub struct Attempt {
     pub time: Range<Ms>,
     pub outcome: Outcome,
     /// How long the probe was on its way to the runner and back, or its program was busy.
-    delay: Ms,
+    pub delay: Ms,
 }
 
 impl Attempt {

@@ -122,6 +122,9 @@ fn of_harms(history: &History, rule: Rule, harms: &[Harm], summary: String) -> O
     let mostly = |holds: &dyn Fn(&Harm) -> bool| {
         2 * worst.iter().filter(|it| holds(it)).count() > worst.len()
     };
+    // A write that is never listed although no fault is near says more about the probes.
+    let lacks_all =
+        harms.iter().any(|it| it.fault.is_none()) && harms.iter().all(|it| !it.was_listed);
     let (at, advice) = match fault_of(worst) {
         None => (worst[0].entry.sent, Some(WRONG_PROBES)),
         Some(fault) => {
@@ -130,7 +133,8 @@ fn of_harms(history: &History, rule: Rule, harms: &[Harm], summary: String) -> O
                     && entry.ended > fault.from
                     && !fault.kind.keeps_instance_down()
             };
-            let advice = mostly(&is_deposed).then_some(DEPOSED);
+            let advice =
+                lacks_all.then_some(WRONG_PROBES).or(mostly(&is_deposed).then_some(DEPOSED));
             let advice = advice.or(mostly(&|harm| !harm.was_listed).then_some(NEVER_LISTED));
             (
                 worst[0].entry.sent.clamp(fault.from, fault.to),

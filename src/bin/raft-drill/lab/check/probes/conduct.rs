@@ -4,7 +4,7 @@ use crate::lab::check::Audit;
 use crate::lab::check::audit::{Duty, Limits};
 use crate::lab::faults::{Action, Kind};
 use crate::lab::history::{
-    Answer, Fault, History, Instance, InstanceId, Life, Ms, Period, Roster, Times,
+    Answer, Fault, History, Instance, InstanceId, Life, Log, Ms, Period, Roster, Times,
 };
 use std::ops::Range;
 
@@ -124,8 +124,13 @@ pub fn service(history: &History) -> Times {
 /// The times in which the lab held up a probe that an instance might have answered. The instances'
 /// `conducts` are in the order of their numbers.
 pub fn delays(history: &History, conducts: &[Conduct]) -> Times {
-    let held = |(id, time): &(InstanceId, Range<Ms>)| conducts[id.index()].acting.within(time);
-    history.delays.iter().map(held).flat_map(|times| times.spans().collect::<Vec<_>>()).collect()
+    let held = |((id, _), conduct): ((InstanceId, _), &Conduct)| {
+        let own = |log: &Log<(InstanceId, Range<Ms>)>| -> Times {
+            log.iter().filter(|(other, _)| *other == id).map(|(_, time)| time.clone()).collect()
+        };
+        own(&history.delays).and(&conduct.acting).without(&own(&history.waits))
+    };
+    Times::union(&history.numbered().zip(conducts).map(held).collect::<Vec<_>>())
 }
 
 /// Judges the reads. `limit` is the recovery timeout.

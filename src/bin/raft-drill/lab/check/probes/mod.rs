@@ -111,7 +111,10 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let history = case.history;
         let conducts = Conduct::of_all(history, history.end);
         let (service, delays) = (conduct::service(history), conduct::delays(history, &conducts));
-        let (service, delays) = (service.without(&delays), service.and(&delays));
+        // Without a cluster, the service lacks only the times in which the whole lab stood still.
+        let stalls = history.stalls.iter().filter(|_| history.stands_alone()).cloned().collect();
+        let (service, delays) =
+            (service.without(&delays), Times::union([&service.and(&delays), &stalls]));
         let able = Times::union(conducts.iter().map(|conduct| &conduct.able));
         let chances = service.and(&able).without(&history.fault_times(Fault::is_paired));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
@@ -156,6 +159,9 @@ impl<'c, 'r> Inquiry<'c, 'r> {
             is_unsettled(self.downtimes()).then_some("when the run ended, --ready still failed")
         };
         judgement.notes.extend(doubts);
+        let run = self.case.first_fault()..self.case.history.end;
+        judgement.is_mostly_delayed =
+            2 * self.delays.during(run.clone()) > run.end.saturating_sub(run.start);
     }
 
     /// Whether a gap stays within its limit only because the lab's own delay does not count.

@@ -118,6 +118,31 @@ fn pause_that_the_lab_may_have_caused_neither_fails_nor_passes() {
 }
 
 #[test]
+fn delay_of_a_later_write_excuses_no_time_in_which_an_earlier_one_waited_for_the_service() {
+    let (mut history, successor) = (orders(Kind::KillInstance), InstanceId::from_index(1));
+    history.add_delay(successor, 10_000..16_000);
+    let own = |history: &History| judge(history, &Standard::default()).downtimes[0].unwrap().own;
+    history.add_wait(InstanceId::FIRST, 10_300..16_000);
+    assert_eq!(own(&history), 100, "another instance says nothing about this one");
+    history.add_wait(successor, 10_300..16_000);
+    assert_eq!(own(&history), 5800);
+}
+
+#[test]
+fn slow_writes_show_whether_the_instances_share_them() {
+    for (seconds, is_shared) in [([0..120, 0..120], true), ([0..5, 5..120], false)] {
+        let mut history = orders(Kind::KillInstance);
+        acknowledge(&mut history, seconds);
+        history
+            .ledger
+            .entries
+            .edit()
+            .retain(|it| it.ended % 4000 == it.instance.index() as Ms * 2000);
+        assert_eq!(history.is_shared(), is_shared);
+    }
+}
+
+#[test]
 fn rate_that_no_instance_has_reached_is_named_as_not_tested() {
     for (rate, is_named) in [(None, false), (Some(12.0), false), (Some(13.0), true)] {
         let mut history = orders(Kind::KillInstance);

@@ -126,14 +126,16 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn command_is_busy_while_a_child_computes_but_not_while_it_waits() {
-        let within = Duration::from_millis(300);
-        assert!(shell("(while :; do :; done); true", within).await.busy > 0);
-        // On a busy host, the start of `sleep` alone may outlast one attempt.
-        let mut within = within;
-        while u128::from(shell("sleep 600", within).await.busy) > within.as_millis() / 4 {
-            within *= 2;
-            assert!(within < LONG, "a command that sleeps counts as busy");
+    async fn command_is_busy_while_a_child_computes_but_not_once_it_has_slept() {
+        let computing = "(while :; do :; done); true";
+        // On a busy host, the start of a program alone may outlast one attempt.
+        for (script, is_busy) in [(computing, true), (&format!("sleep 0.3; {computing}"), false)] {
+            let mut within = Duration::from_millis(800);
+            while (u128::from(shell(script, within).await.busy) > within.as_millis() / 2) != is_busy
+            {
+                within *= 2;
+                assert!(within < LONG, "{script}");
+            }
         }
     }
 }

@@ -63,29 +63,29 @@ impl Drop for Group {
 pub struct Watched<T> {
     /// `None` if the deadline came first.
     pub result: Option<T>,
-    /// How long the program computed, or waited for a core.
+    /// How long the program computed or waited for a core, before it first slept.
     pub busy: Ms,
 }
 
 /// Waits for `work`, which the process `pid` and its descendants have done `since` then.
 ///
 /// The states of the processes are sampled, because the kernel keeps no sum of the time that exited
-/// children have waited for a core.
+/// children have waited for a core. Only the start counts as busy, because a program that has
+/// waited for the service may compute only to try again.
 pub async fn watch<T>(
     pid: i32,
     since: Instant,
     deadline: Instant,
     work: impl Future<Output = T>,
 ) -> Watched<T> {
-    let (mut busy, mut sampled) = (Duration::ZERO, since);
+    let mut busy = Duration::ZERO;
     let sampling = async {
-        loop {
-            sleep(SAMPLE_INTERVAL_MIN.max(since.elapsed() / 8)).await;
-            let previous = std::mem::replace(&mut sampled, Instant::now());
-            if procfs::is_busy(pid) {
-                busy += sampled - previous;
-            }
+        sleep(SAMPLE_INTERVAL_MIN).await;
+        while procfs::is_busy(pid) {
+            busy = since.elapsed();
+            sleep(SAMPLE_INTERVAL_MIN.max(busy / 8)).await;
         }
+        std::future::pending().await
     };
     let result = tokio::select! {
         biased;

@@ -72,7 +72,7 @@ pub struct Outcome {
     #[serde(skip)]
     pub output: Vec<u8>,
     pub took: Ms,
-    /// The part of `took` in which the program computed, or waited for a core.
+    /// The part of `took` in which the program computed or waited for a core, before it slept.
     pub busy: Ms,
     /// What a writer has acknowledged late, since the previous outcome.
     pub late: Vec<Late>,
