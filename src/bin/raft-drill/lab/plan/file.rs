@@ -14,9 +14,11 @@ const OPTIONS: &str = "options";
 const COMMAND: &str = "command";
 /// A path in the file begins at the file's folder, so that a run works from any folder.
 const PATH_OPTIONS: [&str; 2] = ["compose", "report"];
+/// Each of these options on the command line replaces both in the file.
+const WRITES: [&str; 2] = ["write", "writer"];
 /// Further arguments come before those of the user, after `raft-drill lab run`.
 const RUN: [&str; 2] = ["lab", "run"];
-const QUOTING: &str = "A command that contains `: `, or begins with a bracket or a quote, goes on \
+const QUOTING: &str = "If a command contains `: `, or begins with a bracket or a quote, put it on \
                        the next line, indented, after `write: |`";
 
 /// A command line that includes the options of its file.
@@ -57,18 +59,32 @@ pub fn complete(program: &Command, mut words: Vec<OsString>) -> Result<Arguments
 
 fn read(text: &str, folder: &Path, run: &Command, given: &ArgMatches) -> Result<Additions, String> {
     secrets::search_text(text);
-    let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|why| format!("the file is no valid YAML: {why}. {QUOTING}"))?;
+    let documents =
+        YamlLoader::load_from_str(text.trim_start_matches('\u{feff}')).map_err(|why| match why
+            .marker()
+            .line()
+        {
+            line if why.info().contains("duplicated key") => {
+                format!("a key appears for the second time near line {line}: keep only one")
+            }
+            line => format!("line {line} is no valid YAML: {}. {QUOTING}", why.info()),
+        })?;
     let [Yaml::Hash(settings)] = &documents[..] else {
         return Err("write one option on each line, as in `service: db1,db2`".to_owned());
     };
     let mut additions = Additions::default();
     for (key, value) in settings {
         let key = scalar(key).unwrap_or_default();
+        if key == "services" && value.is_hash() {
+            return Err("this is a compose file: give it to --compose".to_owned());
+        }
         let option = find(run, &key)?;
         let values = values(option, value).map_err(|why| format!("the key {key} {why}"))?;
         secrets::search_text(&values.join(" "));
-        if given.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine) {
+        let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
+        if is_given(option.get_id().as_str())
+            || WRITES.contains(&&*key) && WRITES.into_iter().any(is_given)
+        {
             continue;
         }
         if key == COMMAND {
@@ -178,6 +194,7 @@ mod tests {
                 "-- app",
                 "--writer=a: b\nc|--write-rate=2.5|--|app",
             ),
+            ("write: put", "--writer=cat -- app", "--writer=cat|--|app"),
             ("ready: :8000/a", "-- app", "--ready=:8000/a|--|app"),
         ] {
             assert_eq!(added(text, more).as_deref(), Ok(expected), "{text}");
@@ -192,7 +209,8 @@ mod tests {
             ("colour-of-the-page: 5", r#"no option "colour-of-the-page". The keys"#),
             ("options: other.yml", "no option"),
             ("write: x\nwrite-rate: fast", "invalid value 'fast'"),
-            ("seed: 1\nseed: 2", "duplicated key"),
+            ("seed: 1\nseed: 2", "second time near line 2"),
+            ("services: {db: {}}", "give it to --compose"),
             ("write: put a: b", "`write: |`"),
             ("write: [a]", "the key write needs one value"),
             ("write:", "the key write has no value"),

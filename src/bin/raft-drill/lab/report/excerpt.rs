@@ -90,9 +90,9 @@ fn of_writes(history: &History, at: Ms) -> Vec<Line> {
         }
         *newest = entry.number;
         (std::mem::replace(was, is_acknowledged) != is_acknowledged).then_some(())?;
-        let how = if is_acknowledged { "succeeds" } else { "fails" };
+        let how = if is_acknowledged { "succeed" } else { "fail" };
         let text =
-            format!("{}: --write {how}, from {} on", history.name_of(entry.instance), entry.number);
+            format!("{}: writes {how}, from {} on", history.name_of(entry.instance), entry.number);
         Some((if is_acknowledged { entry.ended } else { entry.sent }, text))
     });
     turns.collect()

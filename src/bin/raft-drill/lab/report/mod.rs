@@ -3,6 +3,7 @@
 mod excerpt;
 mod html;
 mod junit;
+pub mod logs;
 mod news;
 mod plot;
 pub mod reduce;
@@ -32,7 +33,8 @@ const WAIT: &str = "The wait is the longest time that any client waited for a su
 const DOWN: &str = "Down is the time in which no instance was ready.";
 const PAUSE: &str = "Down is the longest pause between two acknowledged writes.";
 const BRACKETS: &str = "The part of it in which the cluster was unavailable too is in brackets.";
-const DELAYS: &str = "The lab's own delay, which is not the application's, follows after \"lab\".";
+const DELAYS: &str =
+    "The time after \"lab\" is not counted, because the lab's own delay may explain it.";
 const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
                         A dash means that the leader stayed, and \"none\" that no instance led.";
 
@@ -160,7 +162,7 @@ impl<'r> Report<'r> {
         let verdict = json!({
             "outcome": outcome, "reason": reason, "summary": summary,
             "failovers": proof::tested(failovers).count(), "writes": writes,
-            "findings": self.findings(), "faults": self.faults(),
+            "findings": self.findings(), "faults": self.faults(), "logs": self.history.course.logs,
             "text": self.lines().join("\n"),
         });
         secrets::redact_json(verdict).to_string()
@@ -212,6 +214,11 @@ impl<'r> Report<'r> {
             // Keep the prefix "Void:", by which scripts find this line.
             (Outcome::Inconclusive, why) => {
                 format!("Void: {} (inconclusive)", why.map_or("", String::as_str))
+            }
+            (Outcome::Failed, _)
+                if let (Some(why), Some(summary), 1..) = (reason, summary, failures) =>
+            {
+                format!("Failed: {why}; {summary} ({counts})")
             }
             (Outcome::Failed, Some(why)) => format!("Failed: {why} ({counts})"),
             (Outcome::Failed, None) => format!("Failed ({counts})"),
@@ -345,8 +352,9 @@ impl<'r> Report<'r> {
     /// What the columns in `head` mean.
     fn captions(&self, head: &[&str]) -> Vec<&'static str> {
         let down = if self.history.course.asks_write { PAUSE } else { DOWN };
-        let brackets = (!self.history.stands_alone()).then_some(("down", BRACKETS));
         let mut downtimes = self.verdict.judgement.downtimes.iter().flatten();
+        let has_brackets = downtimes.clone().any(|it| it.with_cluster >= DELAY_SHOWN);
+        let brackets = has_brackets.then_some(("down", BRACKETS));
         let all = [("down", down)]
             .into_iter()
             .chain(brackets)

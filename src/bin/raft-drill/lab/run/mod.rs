@@ -17,7 +17,7 @@ use crate::lab::history::{History, InstanceId};
 use crate::lab::instances::Instances;
 use crate::lab::plan::{Mode, Plan, RunArgs};
 use crate::lab::report::secrets::output;
-use crate::lab::report::{Report, reduce, shell};
+use crate::lab::report::{Report, logs, reduce, shell};
 use crate::shared::cluster::member::System;
 use crate::shared::runtime;
 use player::Player;
@@ -164,11 +164,16 @@ impl Run<'_> {
 
     async fn save_logs(&self, instances: &dyn Instances, stage: &Stage) {
         let folder = &self.options.report;
-        let saved = timeout(SAVE_WITHIN, instances.save_logs(folder)).await;
+        logs::remove_earlier(folder);
+        let of_instances = timeout(SAVE_WITHIN, instances.save_logs(folder)).await;
+        let of_instances = of_instances.unwrap_or_else(|_| Err("docker is too slow".to_owned()));
+        let of_writers = logs::save_writers(&stage.history(), folder).map(Vec::from_iter);
         let course = &mut stage.history().course;
-        match saved.unwrap_or_else(|_| Err("docker is too slow".to_owned())) {
-            Ok(names) => course.logs = names,
-            Err(why) => course.notes.push(format!("The logs are incomplete: {why}.")),
+        for saved in [of_instances, of_writers] {
+            match saved {
+                Ok(names) => course.logs.extend(names),
+                Err(why) => course.notes.push(format!("The logs are incomplete: {why}.")),
+            }
         }
         course.logs.iter().for_each(|name| give_to_folders_owner(&folder.join(name)));
     }

@@ -6,13 +6,14 @@ use crate::lab::check::{probes, recovery};
 use crate::lab::faults::scenario::{Cast, NO_CALLS, Selection};
 use crate::lab::faults::schedule::REST;
 use crate::lab::faults::{Kind, Need, Request, Scenario, Testbed, schedule};
-use crate::lab::history::{Cue, Fault, History, Instance, InstanceId, Life, Ms};
+use crate::lab::history::{Answer, Cue, Fault, History, Instance, InstanceId, Life, Ms};
 use crate::lab::report::secrets::output;
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How often to try to start a fault. On a busy host, an election can make an attempt fail.
 const ATTEMPTS: usize = 3;
@@ -23,6 +24,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(1100);
 const RETURN_WITHIN: Ms = 90_000;
 /// An instance is back once it has run for this long.
 const STABLE_AFTER: Ms = 3000;
+const NOTED_AFTER: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often to look for a successor, whose takeover may be short.
@@ -195,9 +197,15 @@ impl Player<'_> {
         self.testbed.settle().await.map_err(Ending::Obstacle)?;
         sleep(Duration::from_millis(REST)).await;
         self.await_restarts().await?;
-        waiting::for_recovery(&self.testbed.stage, self.testbed.limit)
-            .await
-            .map_err(Ending::Obstacle)
+        let mut recovery = pin!(waiting::for_recovery(&self.testbed.stage, self.testbed.limit));
+        if let Ok(recovered) = timeout(NOTED_AFTER, &mut recovery).await {
+            return recovered.map_err(Ending::Obstacle);
+        }
+        if !self.is_quiet {
+            let unready: String = unready(&self.testbed.stage.history()).collect();
+            output::progress(&format!("The lab waits for the recovery{unready}"));
+        }
+        recovery.await.map_err(Ending::Obstacle)
     }
 
     /// Waits until each instance that has crashed runs again. An instance that still crashes
@@ -256,6 +264,14 @@ impl Player<'_> {
             output::progress(&format!("fault {number} of {planned}: {service}{title}"));
         }
     }
+}
+
+/// A clause on each instance whose latest answer to `--ready` was no yes.
+fn unready(history: &History) -> impl Iterator<Item = String> {
+    let fails = |it: &Instance| it.ready.latest().is_some_and(|answer| answer != Answer::Yes);
+    history.numbered().filter(move |(_, instance)| fails(instance)).map(|(id, instance)| {
+        format!("; for {}, --ready {}", history.name_of(id), instance.ready.wording_at(Ms::MAX))
+    })
 }
 
 /// An instance that is not yet back from a crash, with the time of that crash.

@@ -159,7 +159,11 @@ pub fn plain(line: &str) -> String {
 
 /// The beginning of the [`plain`] `line`.
 pub fn printable(line: &str) -> String {
-    plain(line).chars().take(COLUMNS_MAX).collect()
+    let mut text = plain(line);
+    if let Some((end, _)) = text.char_indices().nth(COLUMNS_MAX) {
+        text.replace_range(end.., "…");
+    }
+    text
 }
 
 #[cfg(test)]

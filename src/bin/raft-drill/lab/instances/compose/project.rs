@@ -18,6 +18,7 @@ use crate::lab::instances::relay::Tunnel;
 use crate::lab::instances::runner::{Job, Outcome, Program, Task};
 use crate::lab::instances::{Environment, Instances, Launcher, Terms, Wiring};
 use crate::lab::report::secrets::output;
+use crate::lab::run::stage::plain;
 use crate::lab::run::{Ending, Stage};
 use crate::shared::cluster::processes::temporary_directory;
 use crate::shared::docker;
@@ -117,7 +118,10 @@ impl Instances for Project {
         let up = self.compose(&model, &["up", "--detach", "--no-recreate", "--no-build"]);
         let late = "the project did not start in five minutes: check its `depends_on`";
         let started = timeout(UP_WITHIN, up).await.unwrap_or_else(|_| Err(late.to_owned()));
-        self.entrance().containers.refresh().await.and(started)
+        self.entrance().containers.refresh().await?;
+        // Compose's own complaint is mostly its progress.
+        let failed = self.stage.history().course.failed_setup.clone();
+        started.map_err(|why| failed.map_or(why, |(_, how)| format!("the container {how}")))
     }
 
     /// Docker restarts the containers, and `Containers` follows them.
@@ -172,9 +176,12 @@ impl Instances for Project {
 
     async fn verify(&self, _: &Launcher, id: InstanceId, script: &str) -> Result<(), String> {
         let task = Task::Command(self.entrance().program(id, script, &self.variables(id, None))?);
-        let job = Job { task, within: VERIFY_WITHIN, needs_output: false };
+        let job = Job { task, within: VERIFY_WITHIN, needs_output: !self.terms.is_quiet };
         let outcome =
             self.entrance().run(id, job).await.map_err(|why| format!("did not run: {why}"))?;
+        String::from_utf8_lossy(&outcome.output)
+            .lines()
+            .for_each(|line| output::line(&plain(line)));
         if outcome.answer == Answer::Yes { Ok(()) } else { Err(outcome.describe()) }
     }
 }

@@ -7,8 +7,8 @@ use crate::lab::instances::compose::mounts::{
 };
 use serde_json::Value;
 
-const ALLOW: &str = "The faults could damage what is there. Give --allow-mounts, or change the \
-                     settings in a second --compose file, as with `volumes: !override […]`";
+const ALLOW: &str = "Change the settings in a second --compose file, as with `volumes: !override \
+     […]`. Or give --allow-mounts, with which the run writes to the originals and may damage them";
 /// The capabilities that act on the host's kernel, and not on the container's own namespaces.
 const HOST_CAPABILITIES: [&str; 5] = ["ALL", "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "SYS_TIME"];
 
