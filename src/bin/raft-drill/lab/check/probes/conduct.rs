@@ -122,15 +122,18 @@ pub fn service(history: &History) -> Times {
 }
 
 /// The times in which the lab held up a probe that an instance might have answered. The instances'
-/// `conducts` are in the order of their numbers.
-pub fn delays(history: &History, conducts: &[Conduct]) -> Times {
+/// `conducts` are in the order of their numbers. The probes of the `ignored` instance do not count.
+pub fn delays(history: &History, conducts: &[Conduct], ignored: Option<InstanceId>) -> Times {
     let held = |((id, _), conduct): ((InstanceId, _), &Conduct)| {
         let own = |log: &Log<(InstanceId, Range<Ms>)>| -> Times {
             log.iter().filter(|(other, _)| *other == id).map(|(_, time)| time.clone()).collect()
         };
         own(&history.delays).and(&conduct.acting).without(&own(&history.waits))
     };
-    Times::union(&history.numbered().zip(conducts).map(held).collect::<Vec<_>>())
+    let counted = history.numbered().zip(conducts).filter(|((id, _), _)| Some(*id) != ignored);
+    // Without a cluster, the times in which the whole lab stood still are delays too.
+    let stalls = history.stalls.iter().filter(|_| history.stands_alone()).cloned().collect();
+    Times::union(&counted.map(held).chain([stalls]).collect::<Vec<_>>())
 }
 
 /// Judges the reads. `limit` is the recovery timeout.

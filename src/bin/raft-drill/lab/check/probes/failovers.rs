@@ -1,7 +1,7 @@
 //! Decides what each fault of the application's leader has proved.
 
 use super::readiness::are_standbys_ready;
-use super::{Gap, Inquiry, OVERLAP_MAX, Takeover};
+use super::{Gap, Inquiry, OVERLAP_MAX, Takeover, conduct};
 use crate::lab::check::{Finding, Rule, seconds};
 use crate::lab::etcd::rules::locks::{Tenure, locks};
 use crate::lab::faults::Kind;
@@ -94,8 +94,11 @@ impl Inquiry<'_, '_> {
             Some(at) => (!self.has_stopped(old, fault, at)).then_some(Lack::Abdication),
         };
         let time = successor.map_or_else(|| self.longest_vacancy(window), |at| fault.from..at);
-        let took_while_served = self.service.within(&time).length();
-        let (took, delay) = (time.end - time.start, self.delays.during(time));
+        // A late probe of the old leader hides no successor.
+        let of_others = conduct::delays(self.case.history, &self.conducts, Some(old));
+        let delays = self.delays.within(&time);
+        let (took, delay) = (time.end - time.start, delays.and(&of_others).length());
+        let took_while_served = self.service.during(time) + delays.length() - delay;
         Some(Failover { fault: fault.id, took, took_while_served, delay, lack })
     }
 

@@ -110,11 +110,11 @@ impl<'c, 'r> Inquiry<'c, 'r> {
     pub fn new(case: &'c Case<'r>, leased_keys: &'c LeasedKeys<'r>) -> Self {
         let history = case.history;
         let conducts = Conduct::of_all(history, history.end);
-        let (service, delays) = (conduct::service(history), conduct::delays(history, &conducts));
-        // Without a cluster, the service lacks only the times in which the whole lab stood still.
-        let stalls = history.stalls.iter().filter(|_| history.stands_alone()).cloned().collect();
         let (service, delays) =
-            (service.without(&delays), Times::union([&service.and(&delays), &stalls]));
+            (conduct::service(history), conduct::delays(history, &conducts, None));
+        let outages = Times::from(0..Ms::MAX).without(&service);
+        let outages = if history.stands_alone() { Times::default() } else { outages };
+        let (service, delays) = (service.without(&delays), delays.without(&outages));
         let able = Times::union(conducts.iter().map(|conduct| &conduct.able));
         let chances = service.and(&able).without(&history.fault_times(Fault::is_paired));
         let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));

@@ -129,6 +129,17 @@ fn delay_of_a_later_write_excuses_no_time_in_which_an_earlier_one_waited_for_the
 }
 
 #[test]
+fn takeover_is_shortened_only_by_a_delay_that_may_have_hidden_the_successor() {
+    let own_time = |delayed: usize| {
+        let mut history = orders(Kind::Isolate);
+        history.add_delay(InstanceId::from_index(delayed), 12_000..16_000);
+        let failover = judge(&history, &Standard::default()).failovers[0];
+        [failover.took - failover.delay, failover.took_while_served]
+    };
+    assert_eq!([own_time(0), own_time(1)], [[6000; 2], [2000; 2]]);
+}
+
+#[test]
 fn slow_writes_show_whether_the_instances_share_them() {
     for (seconds, is_shared) in [([0..120, 0..120], true), ([0..5, 5..120], false)] {
         let mut history = orders(Kind::KillInstance);
