@@ -186,7 +186,8 @@ impl Report<'_> {
                 history.service_of(fault).map(|name| format!("{} {name}", fault.kind.name()));
             writeln!(
                 out,
-                "<div><span {}></span><i style=\"flex-basis:{:.2}%\"></i><b>{} {}</b></div>",
+                "<div><span {}></span><i style=\"flex-basis:{:.2}%\"></i>\
+                 <strong>{} {}</strong></div>",
                 place(&(fault.from..fault.to), end),
                 percent(fault.from, end),
                 fault.id + 1,
