@@ -155,6 +155,7 @@ def stalled_runner(folder: Path) -> None:
     [survivor] = docker("ps", "--quiet", f"--filter=name={project}-app-2")
     [carrier] = subprocess.check_output(["pgrep", "-f", f"docker exec .* {survivor}"]).split()
     os.kill(int(carrier), signal.SIGSTOP)
+    # The stall is the test's input, and lasts twice the limit. A longer stall has the same result.
     time.sleep(6)
     os.kill(int(carrier), signal.SIGCONT)
     output = lab.communicate()[0]
