@@ -37,7 +37,6 @@
 //! | `api::Forwarder` | keeps a tunnel to a ready voter while this member cannot serve; each forwarded call has a task at both ends |
 //! | `keep_alarms`, `corruption` | raises and clears alarms, and bounds held history; compares the members' data |
 //! | `compact_and_report` | compacts history, if that is configured |
-//! | `disk_probe::run` | writes to the disk of an idle member, to notice that it hangs |
 //! | `Backups::run` | writes backups, if that is configured |
 //! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |
 //! | `ResponseMemory::cancel_stalled` | cancels responses that their clients do not read |

@@ -55,8 +55,8 @@ use super::tasks::fencing::StopReason;
 use super::{acceptance, authentication, corruption};
 use crate::app::tasks::survey::{self, SurveyParts};
 use crate::app::tasks::{
-    conditions, disk_probe, load, memory, memory_guard, metrics_port, preferred_leader, publish,
-    quotas, readiness, replica_lag, scheduled_backups, scrub, size, stale_files, traces,
+    conditions, load, memory, memory_guard, metrics_port, preferred_leader, publish, quotas,
+    readiness, replica_lag, scheduled_backups, scrub, size, stale_files, traces,
 };
 use crate::start::{Identity, import};
 
@@ -283,7 +283,6 @@ impl Clients {
         }
         guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations, metrics);
-        runtime.spawn(disk_probe::run(handle.clone(), disk.clone()));
         corruption::start(&runtime, config, identity, operations.clone(), disk, host, stop_reason);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         runtime.spawn(conditions::record(

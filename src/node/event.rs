@@ -101,11 +101,6 @@ pub enum Event<T: Replies> {
     },
     /// Whether free disk space is now low. Sent when that changes.
     DiskSpaceShort(bool),
-    /// The disk was probed with a small write, because the log was idle.
-    DiskProbed {
-        /// Whether the write failed, or is taking longer than the request timeout.
-        has_failed: bool,
-    },
     /// A snapshot of this member's own state is durable, and is recorded in the log.
     SnapshotSaved {
         /// The snapshot's last entry and configuration.

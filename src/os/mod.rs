@@ -15,7 +15,6 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
-use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use rustix::io::Errno;
 
 pub(crate) use system::{
@@ -87,13 +86,6 @@ mod system {
 #[cfg(any(target_os = "linux", test))]
 fn allocation_error(errno: Errno) -> io::Error {
     if errno == Errno::INVAL { io::ErrorKind::Unsupported.into() } else { errno.into() }
-}
-
-/// Sets the times of `file` to the present. Unlike [`File::set_modified`], this needs only the
-/// permission to write, and a Kubernetes volume often belongs to root.
-pub(crate) fn touch(file: &File) -> io::Result<()> {
-    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
-    Ok(futimens(file, &Timestamps { last_access: now, last_modification: now })?)
 }
 
 /// Reads the resident set size of this process. The file stays open, because a flood of connections

@@ -130,13 +130,6 @@ impl RealDisk {
         Self { removed: Some(removed), ..self }
     }
 
-    /// Sets the directory's modification time, durably. That write reaches the disk, but changes no
-    /// file and takes no space.
-    pub(crate) fn touch(&self) -> io::Result<()> {
-        os::touch(&self.directory)?;
-        self.sync_dir()
-    }
-
     /// The total size of the file system, in bytes.
     pub fn total_bytes(&self) -> Result<u64, Error> {
         let space = Space::of(&self.root).context("get the size of", || self.path(""))?;

@@ -2,7 +2,6 @@
 
 pub(crate) mod archive;
 pub(crate) mod conditions;
-pub(crate) mod disk_probe;
 pub(crate) mod fencing;
 pub(crate) mod load;
 pub(crate) mod memory;

@@ -19,6 +19,10 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How often a replica that keeps up saves its progress. Each save costs two syncs.
 const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The interval while the log does not grow, so that an idle replica spares its disk. An older
+/// record is safe, because it only overstates the lag after a restart.
+const IDLE_RECORD_INTERVAL: Duration = Duration::from_mins(5);
+
 /// A replica logs a warning after it has been stale for this long. An election takes less time, so
 /// it causes no warning.
 const STALE_WARNING_DELAY: Duration = Duration::from_secs(3);
@@ -100,12 +104,7 @@ async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaP
                 warn!("this replica is cut off or too slow. It has {progress}");
             }
         }
-        let is_due = |progress: &ReplicaProgress| {
-            let since_ms = recorded.map(|old| old.current_at_ms.abs_diff(progress.current_at_ms));
-            let is_old = since_ms.is_none_or(|ms| Duration::from_millis(ms) >= RECORD_INTERVAL);
-            latest != recorded && (is_old || !is_current)
-        };
-        if let Some(progress) = latest.filter(is_due) {
+        if let Some(progress) = latest.filter(|latest| is_due(recorded, *latest, is_current)) {
             let disk = disk.clone();
             if let Ok(Err(error)) = spawn_blocking(move || progress.write(&disk)).await {
                 warn!(%error, "could not save this replica's progress");
@@ -114,6 +113,16 @@ async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaP
         }
         sleep_until((began + INTERVAL).into()).await;
     }
+}
+
+/// Whether to replace the `recorded` progress. A replica that is not current saves at once, because
+/// its progress is what an operator needs after the loss of the voters.
+fn is_due(recorded: Option<ReplicaProgress>, latest: ReplicaProgress, is_current: bool) -> bool {
+    let Some(recorded) = recorded else { return true };
+    let age = Duration::from_millis(recorded.current_at_ms.abs_diff(latest.current_at_ms));
+    let is_idle = recorded.index == latest.index;
+    let interval = if is_idle { IDLE_RECORD_INTERVAL } else { RECORD_INTERVAL };
+    latest != recorded && (age >= interval || !is_current)
 }
 
 /// The store's revision, and a log index at which the store has at least that revision.
@@ -140,6 +149,25 @@ mod tests {
         for (applied, now_ms, expected) in [(9, 1500, Some(500)), (8, 1500, None), (9, 999, None)] {
             let reach = Reach { last: Index(9), applied: Index(applied) };
             assert_eq!(age_at_start(recorded, reach, now_ms), expected.map(Duration::from_millis));
+        }
+    }
+
+    #[test]
+    fn idle_replica_saves_its_progress_rarely() {
+        let at = |seconds: u64, index| ReplicaProgress {
+            current_at_ms: 1000 * seconds,
+            revision: 1,
+            index: Index(index),
+        };
+        for (latest, is_current, expected) in [
+            (at(4, 8), true, false),
+            (at(5, 8), true, true),
+            (at(299, 7), true, false),
+            (at(300, 7), true, true),
+            (at(1, 7), false, true),
+            (at(0, 7), false, false),
+        ] {
+            assert_eq!(is_due(Some(at(0, 7)), latest, is_current), expected, "{latest:?}");
         }
     }
 }

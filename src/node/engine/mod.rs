@@ -273,7 +273,6 @@ impl<T: Replies> Engine<T> {
             Event::ApplyHalted { before } => self.apply_halted(before),
             Event::Shrunk { data_bytes } => self.set_data_bytes(data_bytes),
             Event::DiskSpaceShort(short) => self.snapshots.disk_space_short = short,
-            Event::DiskProbed { has_failed } => self.stalls.has_probe_failed = has_failed,
             Event::SnapshotSaved { meta } => self.snapshot_saved(&meta),
             Event::SaveSnapshot => self.save_snapshot(),
             Event::SnapshotUnreadable { upto } => self.snapshot_unreadable(upto),
@@ -457,7 +456,6 @@ impl<T: Replies> Engine<T> {
 
     fn persisted(&mut self, seq: PersistSeq) {
         self.raft.persisted(seq);
-        self.stalls.has_probe_failed = false;
         while let Some(AfterSync { restore, messages }) = self.in_flight.take_durable(seq) {
             self.effects.extend(messages.into_iter().map(Effect::Send));
             if let Some(meta) = restore {

@@ -3,7 +3,7 @@
 //! | state | evidence | consequence |
 //! |---|---|---|
 //! | the disk is *stalled* | a write takes much longer than recent ones (`in_flight`) | a leader transfers leadership |
-//! | the disk is *hung* | a stall outlasts the request timeout, or the probe of an idle disk fails | the member is not ready, and answers no heartbeat |
+//! | the disk is *hung* | a stall outlasts the request timeout | the member is not ready, and answers no heartbeat |
 //! | the *commit is stalled* | entries have waited for the request timeout, and none was committed | the member is not ready |
 //!
 //! A hung follower thus counts in no quorum: a leader that is left with too few others steps down.
@@ -17,8 +17,6 @@ use super::Engine;
 
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
-    /// Whether the last probe of the disk failed, and no write has succeeded since.
-    pub(super) has_probe_failed: bool,
     /// The commit index at the last tick.
     commit: Index,
     /// For how many ticks entries have waited behind `commit`.
@@ -28,13 +26,13 @@ pub(super) struct Stalls {
 impl<T: Replies> Engine<T> {
     /// Whether a batch has waited for the disk for too long.
     pub fn disk_stalled(&self) -> bool {
-        self.in_flight.is_stalled(self.config.disk_stall_ticks) || self.stalls.has_probe_failed
+        self.in_flight.is_stalled(self.config.disk_stall_ticks)
     }
 
     /// Whether the disk has been stalled for so long that requests time out.
     pub(crate) fn disk_hung(&self) -> bool {
         let is_late = self.in_flight.longest_wait_ticks() > u64::from(self.config.request_ticks);
-        (is_late && self.disk_stalled()) || self.stalls.has_probe_failed
+        is_late && self.disk_stalled()
     }
 
     /// Whether entries have waited for so long that requests time out, although there is a leader.

@@ -91,25 +91,6 @@ fn slow_disks_that_finish_within_the_request_timeout_keep_all_members_ready() {
 }
 
 #[test]
-fn idle_cluster_loses_its_leader_only_when_the_probes_of_a_majority_fail() {
-    let (mut cluster, leader, followers) = led();
-    cluster.tick(OUTAGE_TICKS);
-    assert_eq!(able(&cluster), [1, 2, 3].into());
-    for (follower, expected) in followers.into_iter().zip([vec![leader, followers[1]], vec![]]) {
-        cluster.hung.insert(id(follower));
-        cluster.give(follower, Event::DiskProbed { has_failed: true });
-        cluster.tick(100);
-        assert_eq!(able(&cluster), expected.into_iter().collect());
-    }
-    thaw(&mut cluster);
-    for follower in followers {
-        cluster.give(follower, Event::DiskProbed { has_failed: false });
-    }
-    cluster.elect();
-    assert_eq!(able(&cluster), [1, 2, 3].into());
-}
-
-#[test]
 fn leader_whose_entries_reach_no_quorum_is_unready_but_stays_the_leader() {
     let (mut cluster, leader, _) = led();
     cluster.loses_entries = true;
