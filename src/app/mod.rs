@@ -7,6 +7,7 @@
 //! | thread | runs | receives | from |
 //! |---|---|---|---|
 //! | `consensus` | one-threaded runtime: driver, transport, peer port | events, bounded | all |
+//! | `relief` | the runtime of `consensus`, while that thread waits for the disk | – | – |
 //! | `wal` | the persister | batches | driver, snapshotter |
 //! | `spare` | allocates log segments in advance | jobs | persister |
 //! | `free` | closes removed files, which frees their blocks | files, bounded | persister |

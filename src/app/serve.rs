@@ -30,6 +30,7 @@ use crate::node::client::reply_batcher::{self, ReplyBatch};
 use crate::node::client::{proposal_batcher, read_batcher};
 use crate::node::driver::{Driver, DriverParts};
 use crate::node::{Event, Handle, ReplyChannels};
+use crate::os::errands::{Errands, RelievedRuntime};
 use crate::os::threads::{SystemError, end_runtime, runtime, start_thread};
 use crate::raft::Attributes;
 use crate::start::StartError;
@@ -126,60 +127,61 @@ impl Consensus {
         let has_archive = config.archiving.is_some();
         let lateness = lateness(config, &driver.metrics);
         let (end, ended) = oneshot::channel();
-        let thread = start_thread("consensus", move || {
-            runtime.block_on(async move {
-                let mut server = transport::server_builder(&transport_config);
-                let members = handle.member_registry();
-                let member = survey::Member {
-                    events: messages.clone(),
-                    handle: handle.clone(),
-                    directories: Arc::clone(&directories),
-                    client: client.clone(),
-                };
-                let (surveys, links) = survey::start(survey, member, guards.callers.clone());
-                let inbox = DriverInbox::new(
-                    messages,
-                    members.clone(),
-                    directories,
-                    links,
-                    remedies,
-                    round_trips,
-                    host,
-                );
-                let (transport, raft) = transport::start(
-                    transport_config,
-                    [],
-                    inbox.clone(),
-                    Transfers::of(&driver),
-                    Arc::new(|_name, work| tokio::spawn(work).abort_handle()),
-                );
-                // This cannot fail, because nothing else sets `peer_calls`.
-                let _ = peer_calls.set(transport.calls());
-                let tunnels = transport.tunnel_server(inbox.clone(), tunnels, drain_of(&handle));
-                let membership = inbox.membership(handle).with_token_hash(token_hash);
-                let votes = inbox.clone().vote_requests(transport.clone());
-                let routes = Routes::new(raft).add_service(surveys).add_service(imports);
-                let routes = routes.add_service(tunnels);
-                let routes = api::peer_routes(membership, guards, votes, routes);
-                let routes = match client.secret {
-                    Some(secret) => transport::guard(routes, secret),
-                    None => routes,
-                };
-                let serving = server.add_routes(routes).serve_with_incoming(incoming);
-                let serving = tokio::spawn(serving.inspect_err(|error| {
-                    error!(error = dial::describe(error), "the peer port has failed");
-                }));
-                let outbox = TransportOutbox { transport: transport.clone(), inbox, has_archive };
-                let driver = Driver::new(driver, outbox).with_names(members);
-                tokio::select! {
-                    () = driver.run() => {}
-                    _ = ended => {}
-                }
-                serving.abort();
-                disconnect(&transport, lateness()).await;
-            });
-            end_runtime(runtime);
-        })?;
+        let errands = Errands::default();
+        let driver_errands = errands.clone();
+        let main = async move {
+            let mut server = transport::server_builder(&transport_config);
+            let members = handle.member_registry();
+            let member = survey::Member {
+                events: messages.clone(),
+                handle: handle.clone(),
+                directories: Arc::clone(&directories),
+                client: client.clone(),
+            };
+            let (surveys, links) = survey::start(survey, member, guards.callers.clone());
+            let inbox = DriverInbox::new(
+                messages,
+                members.clone(),
+                directories,
+                links,
+                remedies,
+                round_trips,
+                host,
+            );
+            let (transport, raft) = transport::start(
+                transport_config,
+                [],
+                inbox.clone(),
+                Transfers::of(&driver),
+                Arc::new(|_name, work| tokio::spawn(work).abort_handle()),
+            );
+            // This cannot fail, because nothing else sets `peer_calls`.
+            let _ = peer_calls.set(transport.calls());
+            let tunnels = transport.tunnel_server(inbox.clone(), tunnels, drain_of(&handle));
+            let membership = inbox.membership(handle).with_token_hash(token_hash);
+            let votes = inbox.clone().vote_requests(transport.clone());
+            let routes = Routes::new(raft).add_service(surveys).add_service(imports);
+            let routes = routes.add_service(tunnels);
+            let routes = api::peer_routes(membership, guards, votes, routes);
+            let routes = match client.secret {
+                Some(secret) => transport::guard(routes, secret),
+                None => routes,
+            };
+            let serving = server.add_routes(routes).serve_with_incoming(incoming);
+            let serving = tokio::spawn(serving.inspect_err(|error| {
+                error!(error = dial::describe(error), "the peer port has failed");
+            }));
+            let outbox = TransportOutbox { transport: transport.clone(), inbox, has_archive };
+            let driver = Driver::new(driver, outbox, driver_errands).with_names(members);
+            tokio::select! {
+                () = driver.run() => {}
+                _ = ended => {}
+            }
+            serving.abort();
+            disconnect(&transport, lateness()).await;
+        };
+        let runtime = RelievedRuntime::new(runtime, errands, main)?;
+        let thread = start_thread("consensus", move || end_runtime(runtime.run()))?;
         Ok(Self { end, thread })
     }
 

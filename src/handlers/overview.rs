@@ -270,6 +270,7 @@ impl Overview {
             report.conditions.lacks_data
                 || report.conditions.halted_before.is_some()
                 || !report.alive
+                || (report.conditions.disk_hung && !report.conditions.disk_full)
         });
         if is_lost || is_stuck { Raiser::Absent } else { Raiser::Present }
     }

@@ -93,7 +93,7 @@ impl Watchdog {
     }
 
     /// The time since the driver last completed an iteration.
-    pub(crate) fn silence(&self) -> Duration {
+    fn silence(&self) -> Duration {
         let beat_ms = self.beat_ms.load(Ordering::Relaxed);
         Duration::from_millis(self.elapsed_ms().saturating_sub(beat_ms))
     }

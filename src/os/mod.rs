@@ -2,6 +2,7 @@
 //! fallback that is correct but may be slower.
 
 pub(crate) mod durable;
+pub(crate) mod errands;
 pub(crate) mod sync;
 pub(crate) mod tcp;
 pub(crate) mod threads;

@@ -49,7 +49,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("raft", &[]),
     ("kv", &[]),
     ("storage", &[RAFT_TYPES, &["raft::peer_claim", "os"]]),
-    ("node", &[METRICS, &["raft", "kv", "storage", "archive::feed", "os::timer"]]),
+    ("node", &[METRICS, &["raft", "kv", "storage", "archive::feed", "os::errands", "os::timer"]]),
     (
         "handlers",
         &[

@@ -17,7 +17,7 @@ use super::{Admin, query_values, text};
 /// A check, which succeeds or fails with a reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
-    /// The event loop has run recently, and the disk is not hung.
+    /// The event loop has run recently.
     EventLoop,
     /// Checks that no CORRUPT alarm names this member. (Damage on disk stops the process instead.)
     DataCorruption,
@@ -174,7 +174,7 @@ impl Check {
     async fn run(self, server: &Server) -> Result<(), String> {
         match self {
             Self::EventLoop if server.handle().status().alive => Ok(()),
-            Self::EventLoop => Err("the event loop or the disk is stalled".to_owned()),
+            Self::EventLoop => Err("the event loop is stalled".to_owned()),
             Self::DataCorruption => data_corruption(server),
             Self::StoreRead => store_is_readable(server),
             Self::SerializableRead => read(server, Consistency::Serializable).await,

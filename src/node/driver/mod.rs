@@ -3,8 +3,9 @@
 //! One iteration handles everything that has arrived. It does not wait for the disk, the state
 //! machine or a socket: these report by events. There are two exceptions, since switching threads
 //! is most of the latency of a single client. The driver applies a few small commands itself while
-//! the state machine is idle ([`applier::ApplierHandle`]), and on a follower it syncs a small batch
-//! itself while the disk is fast ([`persister::WalHandle`]).
+//! the state machine is idle ([`applier::ApplierHandle`]), and on a follower its thread syncs a
+//! small batch while the disk is fast ([`persister::WalHandle`]). If that sync hangs, another
+//! thread runs the loop ([`Errands`]).
 //!
 //! Completions are handled first, and messages of peers before requests of clients, so that clients
 //! cannot delay consensus. Ticks follow the messages. If several ticks are due at once, this thread
@@ -17,11 +18,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, watch};
+use futures_util::future::{Fuse, FutureExt};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 
+use crate::os::errands::Errands;
 use crate::os::timer::DeadlineTimer;
-use crate::raft::{Index, Message, NodeId, Role, SoftState};
+use crate::raft::{Index, Message, NodeId, PersistSeq, Role, SoftState};
 use crate::storage::Disk;
 use crate::telemetry::condition_log::{ConditionLog, Line, REPEAT_INTERVAL};
 use crate::telemetry::metrics::{Metrics, Task, mirror};
@@ -139,6 +142,11 @@ pub(crate) struct Driver<S, D: Disk> {
     engine: Engine<ReplyChannels>,
     inboxes: Inboxes,
     persister: persister::WalHandle<D>,
+    errands: Errands,
+    /// The batch that this thread writes before the iteration ends.
+    inline_write: Option<persister::InlineWrite<D>>,
+    /// The result of an inline write that the loop has stopped waiting for.
+    late_write: Fuse<oneshot::Receiver<Option<PersistSeq>>>,
     applier: applier::ApplierHandle<D>,
     peer_sender: S,
     ticker: Ticker,
@@ -161,8 +169,9 @@ pub(crate) struct Driver<S, D: Disk> {
 }
 
 impl<S: PeerSender, D: Disk> Driver<S, D> {
-    /// Creates an event loop that sends its messages through `peer_sender`.
-    pub(crate) fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
+    /// Creates an event loop that sends its messages through `peer_sender`. The loop must be part
+    /// of the main future that belongs to `errands`.
+    pub(crate) fn new(parts: DriverParts<D>, peer_sender: S, errands: Errands) -> Self {
         let DriverParts { identity, engine, inboxes, persister, applier, ticker, .. } = parts;
         let DriverParts { watchdog, status, metrics, disk_space, timeline, .. } = parts;
         let DriverParts { entry_times, large_writes, confirm_ticks, .. } = parts;
@@ -172,6 +181,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             engine,
             inboxes,
             persister,
+            errands,
+            inline_write: None,
+            late_write: Fuse::terminated(),
             applier,
             peer_sender,
             ticker,
@@ -222,6 +234,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             let first = tokio::select! {
                 biased;
                 Some(event) = completions.recv() => Some(event),
+                Ok(Some(seq)) = &mut self.late_write => Some(Event::Persisted { seq }),
                 Some(event) = peers.recv() => Some(event),
                 () = timer.expired() => None,
                 request = clients.recv() => match request {
@@ -248,6 +261,15 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 self.check_periodically();
             }
             self.perform();
+            while let Some(write) = self.inline_write.take() {
+                let mut written = self.errands.run(|| write.run()).await;
+                match written.try_recv() {
+                    Ok(Some(seq)) => self.take(Event::Persisted { seq }),
+                    Ok(None) => {}
+                    Err(_) => self.late_write = written.fuse(),
+                }
+                self.perform();
+            }
             self.report_contact(ticked);
             self.watchdog.beat();
             self.publish(ticked);
@@ -362,13 +384,11 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         match effect {
             Effect::Send(message) => self.peer_sender.send(message),
             Effect::Persist(persist) => {
-                // A leader must not block on the write, because that would delay replication. Nor
-                // may a member whose disk stalls, because it could then not report the stall.
-                let may_wait =
-                    self.engine.seen().role != Role::Leader && !self.engine.disk_stalled();
+                // A leader must not wait for the write, because that would delay replication.
+                let may_wait = self.engine.seen().role != Role::Leader;
                 self.entry_times.writing(&persist);
-                if let Some(seq) = self.persister.submit(persist, may_wait) {
-                    self.handle(Event::Persisted { seq });
+                if let Some(write) = self.persister.submit(persist, may_wait) {
+                    self.inline_write = Some(write);
                 }
             }
             Effect::Apply(entries) => {

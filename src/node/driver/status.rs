@@ -60,8 +60,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             log_bytes: self.engine.log_bytes(),
             match_indexes: Arc::clone(&self.match_indexes),
             proposals_pending: self.engine.proposals_pending(),
-            // A member whose log waits for disk space stays alive: a restart would not free any.
-            alive: !disk_hung || self.disk_space.log_is_waiting(),
+            alive: true,
             ready: seen.leader.is_some()
                 && applied_at_start
                 && !shutting_down

@@ -52,7 +52,7 @@ pub struct Status {
     pub match_indexes: MatchIndexes,
     /// Proposals of this member's clients that wait for their outcome.
     pub proposals_pending: usize,
-    /// The member's event loop and disk make progress.
+    /// The member's event loop runs. The disk is left out, because a restart would not help it.
     pub alive: bool,
     /// A write that is sent to the member could be committed, unless space is short. The member is
     /// a voter or a replica, and has applied all entries committed before it started.
@@ -122,7 +122,7 @@ pub struct MemberReport {
     pub data_bytes: u64,
     /// The data size past which the member refuses writes; 0 if not reported.
     pub quota_bytes: u64,
-    /// The member's event loop and disk make progress.
+    /// The member's event loop runs. The disk is left out, because a restart would not help it.
     pub alive: bool,
     /// The member may serve clients.
     pub ready: bool,

@@ -51,9 +51,9 @@ impl LogWriter {
     ) -> Option<PersistSeq> {
         lock(&self.persister).synced_in(last_sync);
         let guard = is_busy.then(|| lock(&self.persister));
-        let written = self.handle.submit(batch, may_wait);
+        let write = self.handle.submit(batch, may_wait);
         drop(guard);
-        written
+        write?.run().inspect(|seq| self.handle.done(*seq))
     }
 
     /// Notifies the handle that every batch up to `seq` is durable.

@@ -15,13 +15,11 @@ impl<S> Handle<S> {
     pub fn status(&self) -> Arc<Status> {
         let status = Arc::clone(&self.status.borrow());
         if status.alive && !self.watchdog.is_fresh() {
-            // The driver hangs, so the status that it last published is stale. The driver waits for
-            // nothing but its own writes to the log, so a long silence means a hung disk.
+            // The driver hangs, so the status that it last published is stale.
             return Arc::new(Status {
                 alive: false,
                 ready: false,
                 leader_confirmed: false,
-                disk_hung: self.watchdog.silence() > self.limits.request_timeout,
                 ..(*status).clone()
             });
         }

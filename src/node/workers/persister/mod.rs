@@ -29,8 +29,11 @@ use crate::testpoints::{Mark, mark, mutate};
 
 use super::disk_space::DiskSpace;
 
+mod handle;
 #[cfg(test)]
 mod tests;
+
+pub use handle::{InlineWrite, WalHandle};
 
 /// Work for the log writer.
 pub enum Job<D: Disk> {
@@ -69,13 +72,6 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The durability marker is written after the log was idle for this long. Under steady writes it
 /// would only cost time, because each group commit marks the previous one as durable.
 const MARK_AFTER: Duration = Duration::from_millis(2);
-
-/// Maximum number of entries, and of bytes, in a batch that the driver writes inline.
-const AT_ONCE_MAX: usize = 128;
-const AT_ONCE_BYTES_MAX: usize = 64 << 10;
-
-/// The driver writes nothing inline if the last sync took longer than this.
-const QUICK: Duration = Duration::from_millis(3);
 
 /// The log, and the jobs since its last sync.
 ///
@@ -314,101 +310,6 @@ impl<D: Disk> Persister<D> {
     /// Marks the log as durable. Call this when no job is waiting.
     pub fn write_durability_marker(&mut self) -> Result<(), storage::Error> {
         self.wal.write_durability_marker()
-    }
-}
-
-/// The driver's handle to the log writer. The simulator uses it too.
-pub struct WalHandle<D: Disk> {
-    persister: Arc<Mutex<Persister<D>>>,
-    jobs: Sender<Job<D>>,
-    /// The last batch passed to the log writer's thread. Cleared once that batch is durable.
-    given: Option<PersistSeq>,
-    /// Ticks since the driver's last inline write to the log. `None` once the log writer's thread
-    /// has work.
-    ticks_since_own_write: Option<u32>,
-    metrics: Arc<Metrics>,
-}
-
-impl<D: Disk> WalHandle<D> {
-    /// Creates a handle to the log writer's thread. That thread must [`run`] with the same
-    /// `persister`, and receive from `jobs`.
-    pub fn new(
-        persister: Arc<Mutex<Persister<D>>>,
-        jobs: Sender<Job<D>>,
-        metrics: Arc<Metrics>,
-    ) -> Self {
-        Self { persister, jobs, given: None, ticks_since_own_write: None, metrics }
-    }
-
-    /// Makes `persist` durable. If the caller `may_wait` and the disk is quick, that is done
-    /// inline, and the number of the batch is returned. Otherwise the thread does it, and reports
-    /// to the driver.
-    pub fn submit(&mut self, persist: Persist, may_wait: bool) -> Option<PersistSeq> {
-        let written = if may_wait { self.write_at_once(&persist) } else { None };
-        if written.is_none() {
-            self.given = Some(persist.seq);
-            self.ticks_since_own_write = None;
-            self.send(Job::Write(persist));
-        }
-        written
-    }
-
-    /// Removes the received snapshot that ends at `last`, which the core has ignored.
-    pub fn remove_received(&self, last: EntryId) {
-        self.send(Job::RemoveReceived(last));
-    }
-
-    /// Sends [`Job::LogIdle`] once a whole tick has passed since the last inline write.
-    pub fn tick(&mut self) {
-        match self.ticks_since_own_write {
-            None => {}
-            Some(0) => self.ticks_since_own_write = Some(1),
-            Some(_) => {
-                self.ticks_since_own_write = None;
-                self.send(Job::LogIdle);
-            }
-        }
-    }
-
-    fn send(&self, job: Job<D>) {
-        // The send fails only if the thread has exited, so the process is ending anyway.
-        if self.jobs.send(job).is_err() {
-            warn!("cannot pass work to the log writer, because its thread has stopped");
-        }
-    }
-
-    /// Records that the log writer's thread has made every batch up to `seq` durable.
-    pub fn done(&mut self, seq: PersistSeq) {
-        self.given = self.given.filter(|given| *given > seq);
-    }
-
-    /// Writes and syncs `persist` inline, if the last sync was quick and the log writer's thread is
-    /// idle. Returns `None` if the batch must go to that thread instead. After a write error it
-    /// also returns `None`, and the thread reports the error.
-    fn write_at_once(&mut self, persist: &Persist) -> Option<PersistSeq> {
-        let bytes: usize = persist.entries.iter().map(Entry::size_bytes).sum();
-        let small = persist.entries.len() <= AT_ONCE_MAX && bytes <= AT_ONCE_BYTES_MAX;
-        if self.given.is_some() || !small || persist.snapshot.is_some() {
-            return None;
-        }
-        let mut persister = self.persister.try_lock().ok()?;
-        if persister.last_sync > QUICK || !persister.wal.has_room_for(bytes) {
-            return None;
-        }
-        let began = Instant::now();
-        let written = persister
-            .wal
-            .append(persist.hard_state, None, &persist.entries)
-            .and_then(|()| persister.wal.sync());
-        if let Err(error) = written {
-            persister.failed = Some(error);
-            return None;
-        }
-        let took = began.elapsed();
-        persister.synced_in(took);
-        self.metrics.observe_wal_fsync(took);
-        self.ticks_since_own_write = Some(0);
-        Some(persist.seq)
     }
 }
 

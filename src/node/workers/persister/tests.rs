@@ -2,6 +2,7 @@
 
 use std::sync::mpsc as thread_channel;
 
+use super::handle::{INLINE_MAX, QUICK};
 use super::*;
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, HardState, Index, NodeId, Payload, Term};
@@ -59,8 +60,10 @@ impl Fixture {
         self.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
         let persist = self.batch();
         let given = persist.seq;
-        let Some(written) = self.wal_handle.submit(persist, true) else { return false };
+        let write = self.wal_handle.submit(persist, true);
+        let Some(written) = write.and_then(InlineWrite::run) else { return false };
         assert_eq!(written, given);
+        self.wal_handle.done(written);
         true
     }
 
@@ -99,12 +102,27 @@ fn event_loop_writes_no_batch_itself_while_the_log_writer_thread_has_jobs() {
 }
 
 #[test]
+fn later_batch_waits_for_a_hung_inline_write() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.write());
+    fixture.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
+    let second = fixture.batch();
+    let hung = fixture.wal_handle.submit(second, true).expect("the disk was quick");
+    assert!(!fixture.write() && fixture.jobs.try_recv().is_err());
+    fixture.wal_handle.done(hung.run().expect("the disk is sound"));
+    fixture.run_jobs().expect("the disk is sound");
+    let Fixture { disk, .. } = fixture;
+    disk.power_cut();
+    assert_eq!(open(&disk).wal.last().index, Index(3));
+}
+
+#[test]
 fn event_loop_stops_writing_the_log_itself_when_the_disk_is_slow() {
     let mut fixture = Fixture::new();
     assert!(fixture.write());
     fixture.persister.lock().expect("nobody panicked").last_sync = 2 * QUICK;
     let next = fixture.batch();
-    assert!(fixture.wal_handle.write_at_once(&next).is_none());
+    assert!(fixture.wal_handle.submit(next, true).is_none());
 }
 
 #[test]
@@ -115,13 +133,13 @@ fn event_loop_leaves_large_batches_and_new_segments_to_the_log_writer_thread() {
     fixture.run_jobs().expect("the disk is sound");
     fixture.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
     let mut large = fixture.batch();
-    large.entries = (0..=AT_ONCE_MAX as u64)
+    large.entries = (0..=INLINE_MAX as u64)
         .map(|at| {
             let index = Index(large.entries[0].id.index.0 + at);
             Entry { id: EntryId { index, term: Term(1) }, payload: Payload::Noop }
         })
         .collect();
-    assert!(fixture.wal_handle.write_at_once(&large).is_none());
+    assert!(fixture.wal_handle.submit(large, true).is_none());
 }
 
 #[test]
