@@ -76,6 +76,8 @@ pub enum Body {
         /// The target of a leadership transfer. That member may campaign although the leader is
         /// alive.
         successor: Option<NodeId>,
+        /// The extent of the leader's own log. The receiving core ignores it.
+        leader_log: LogExtent,
     },
     /// Replies to `Heartbeat`, with its `round`.
     HeartbeatReply {
@@ -132,6 +134,16 @@ pub enum Body {
         /// The reason.
         why: Refusal,
     },
+}
+
+/// How far a member's log reaches. A follower that gets no entries learns from the leader's extent
+/// that it is behind, or that nothing is committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct LogExtent {
+    /// The commit index.
+    pub committed: Index,
+    /// The last index.
+    pub last: Index,
 }
 
 /// Why a request was refused. A refused request never takes effect.

@@ -137,7 +137,7 @@ pub(crate) use membership::change::{
     ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, MEMBERS_MAX, REMOVED_MAX, REPLICAS_MAX,
 };
 pub use membership::change::{Change, ChangeError, TargetRole};
-pub use message::{Body, Message, Refusal};
+pub use message::{Body, LogExtent, Message, Refusal};
 pub use node::RaftNode;
 pub(crate) use notice::Cause;
 pub use notice::Notice;

@@ -173,7 +173,12 @@ mod tests {
     }
 
     fn heartbeat() -> Body {
-        Body::Heartbeat { commit: Index(0), round: 1, successor: None }
+        Body::Heartbeat {
+            commit: Index(0),
+            round: 1,
+            successor: None,
+            leader_log: crate::raft::LogExtent::default(),
+        }
     }
 
     fn asked(node: &mut RaftNode) -> Vec<NodeId> {

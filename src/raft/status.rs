@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::message::LogExtent;
 use super::node::RaftNode;
 use super::ready::Role;
 use super::replication::progress::ProgressState;
@@ -143,6 +144,10 @@ impl RaftNode {
     /// The last index in the log.
     pub fn last_index(&self) -> Index {
         self.log.last().index
+    }
+
+    pub(crate) fn log_extent(&self) -> LogExtent {
+        LogExtent { committed: self.committed(), last: self.last_index() }
     }
 
     /// The highest index that the state machine has applied.

@@ -179,7 +179,7 @@ impl RaftNode {
                     self.handle_append(from, prev, entries, commit);
                 }
             }
-            Body::Heartbeat { commit, round, successor } => {
+            Body::Heartbeat { commit, round, successor, leader_log: _ } => {
                 if self.accept_leader(from) {
                     self.handle_heartbeat(from, commit, round, successor);
                 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::Introduction;
 use super::decode::Lane;
 use crate::proto::raft as wire;
-use crate::raft::message::{Body, Message, Refusal};
+use crate::raft::message::{Body, LogExtent, Message, Refusal};
 use crate::raft::types::{
     Attributes, Configuration, DirectoryId, Entry, EntryId, Index, NodeId, Payload, Proposal,
     RequestId, SnapshotMeta, Term,
@@ -87,8 +87,8 @@ pub fn encode(cluster: u64, message: Message) -> Frame {
         Body::Append { prev, entries, commit } => envelope.append(prev, entries, commit),
         Body::Appended { last } => envelope.appended(last),
         Body::Rejected { prev, hint } => envelope.rejected(prev, hint),
-        Body::Heartbeat { commit, round, successor } => {
-            envelope.heartbeat(commit, round, successor)
+        Body::Heartbeat { commit, round, successor, leader_log } => {
+            envelope.heartbeat(commit, round, successor, leader_log)
         }
         Body::HeartbeatReply { round } => envelope.heartbeat_reply(round),
         Body::InstallSnapshot { meta } => envelope.snapshot(&meta),
@@ -142,10 +142,22 @@ impl Envelope {
         Frame::Append(wire::AppendRequest { route, term, body })
     }
 
-    fn heartbeat(self, commit: Index, round: u64, successor: Option<NodeId>) -> Frame {
+    fn heartbeat(
+        self,
+        commit: Index,
+        round: u64,
+        successor: Option<NodeId>,
+        leader_log: LogExtent,
+    ) -> Frame {
         let Self { route, term } = self;
         let successor = successor.map_or(0, NodeId::get);
-        let beat = wire::Heartbeat { commit: commit.0, round, successor };
+        let beat = wire::Heartbeat {
+            commit: commit.0,
+            round,
+            successor,
+            leader_commit: leader_log.committed.0,
+            leader_last: leader_log.last.0,
+        };
         let body = Some(wire::append_request::Body::Heartbeat(beat));
         Frame::Heartbeat(wire::AppendRequest { route, term, body })
     }

@@ -343,7 +343,12 @@ fn forge_body(
         }
         4 => Body::Appended { last: index },
         5 => Body::Rejected { prev: index, hint: EntryId::default() },
-        6 => Body::Heartbeat { commit: index, round: rng.below(9), successor: yes.then_some(from) },
+        6 => Body::Heartbeat {
+            commit: index,
+            round: rng.below(9),
+            successor: yes.then_some(from),
+            leader_log: raft_node::raft::LogExtent { committed: index, last: index },
+        },
         7 => Body::HeartbeatReply { round: rng.next() },
         8 => Body::InstallSnapshot {
             meta: Box::new(SnapshotMeta { last: place(index.next()), config }),

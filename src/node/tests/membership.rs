@@ -83,7 +83,12 @@ fn membership_change_is_not_resubmitted_when_the_next_leader_has_completed_it() 
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
     };
-    let leads = raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None };
+    let leads = raft::Body::Heartbeat {
+        commit: Index(0),
+        round: 1,
+        successor: None,
+        leader_log: raft::LogExtent::default(),
+    };
     cluster.give(1, says(3, 1, leads));
     cluster.change(1, vec![Change::Remove(id(3))], 1);
     cluster.perform(id(1));
@@ -174,13 +179,28 @@ fn restarted_member_dials_a_peer_whose_removal_is_uncommitted() {
     cluster.members.insert(id(1), Engine::new(config(id(1)), restored, Index(0), 0));
     let says = |body| Event::Message(Message { from: id(2), to: id(1), term: Term(1), body });
     for _ in 0..3 {
-        cluster
-            .give(1, says(raft::Body::Heartbeat { commit: Index(1), round: 1, successor: None }));
+        cluster.give(
+            1,
+            says(raft::Body::Heartbeat {
+                commit: Index(1),
+                round: 1,
+                successor: None,
+                leader_log: raft::LogExtent::default(),
+            }),
+        );
         cluster.give(1, Event::Tick);
         cluster.perform(id(1));
     }
     assert_eq!(cluster.reached_ids(), [2, 3], "member 3 is dialled until its removal is committed");
-    cluster.give(1, says(raft::Body::Heartbeat { commit: Index(2), round: 2, successor: None }));
+    cluster.give(
+        1,
+        says(raft::Body::Heartbeat {
+            commit: Index(2),
+            round: 2,
+            successor: None,
+            leader_log: raft::LogExtent::default(),
+        }),
+    );
     cluster.perform(id(1));
     cluster.give(1, Event::Tick);
     cluster.perform(id(1));

@@ -367,12 +367,34 @@ fn follower_forwards_a_command_only_once_when_it_arrives_during_a_term_change() 
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
     };
-    cluster
-        .give(1, says(2, 1, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
+    cluster.give(
+        1,
+        says(
+            2,
+            1,
+            raft::Body::Heartbeat {
+                commit: Index(0),
+                round: 1,
+                successor: None,
+                leader_log: raft::LogExtent::default(),
+            },
+        ),
+    );
     cluster.perform(id(1));
     // A heartbeat of a later term and a client's command arrive in the same loop iteration.
-    cluster
-        .give(1, says(3, 2, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
+    cluster.give(
+        1,
+        says(
+            3,
+            2,
+            raft::Body::Heartbeat {
+                commit: Index(0),
+                round: 1,
+                successor: None,
+                leader_log: raft::LogExtent::default(),
+            },
+        ),
+    );
     cluster.propose(1, 1);
     cluster.perform(id(1));
     // Applying the first entry of term 2 must not resubmit the proposal, which was submitted in

@@ -79,7 +79,12 @@ fn follower_deletes_a_deposed_leaders_snapshot_to_make_room_for_the_next_snapsho
         SnapshotMeta { last, config: members.clone() }
     };
     let (old, new) = (snapshot(50, 1), snapshot(60, 2));
-    let heartbeat = || Body::Heartbeat { commit: Index(0), round: 1, successor: None };
+    let heartbeat = || Body::Heartbeat {
+        commit: Index(0),
+        round: 1,
+        successor: None,
+        leader_log: raft::LogExtent::default(),
+    };
     follower.hear(2, 1, heartbeat());
     follower.store(&old).expect("room for one");
     follower.hear(3, 2, heartbeat());

@@ -106,7 +106,8 @@ impl RaftNode {
         progress.commit_sent = progress.commit_sent.max(commit);
         let round = leader.reads.round();
         let successor = leader.successor();
-        self.send(peer, Body::Heartbeat { commit, round, successor });
+        let leader_log = self.log_extent();
+        self.send(peer, Body::Heartbeat { commit, round, successor, leader_log });
     }
 
     /// Handles the acknowledgement that follower `from` holds the log up to `last`.

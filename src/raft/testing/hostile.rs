@@ -107,6 +107,7 @@ impl Forger {
                 commit: Index(self.number(self.index)),
                 round: self.number(1),
                 successor: yes.then(|| self.member()),
+                leader_log: crate::raft::LogExtent::default(),
             },
             8 => Body::HeartbeatReply { round: self.number(1) },
             9 => Body::InstallSnapshot {

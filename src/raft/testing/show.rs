@@ -92,7 +92,7 @@ fn body(body: &Body) -> String {
         }
         Body::Appended { last } => format!("Appended {last}"),
         Body::Rejected { prev, hint } => format!("Rejected prev {prev} hint {hint}"),
-        Body::Heartbeat { commit, round, successor } => {
+        Body::Heartbeat { commit, round, successor, leader_log: _ } => {
             let target = successor.map_or(String::new(), |to| format!(" for n{to}"));
             format!("Heartbeat commit {commit} round {round}{target}")
         }

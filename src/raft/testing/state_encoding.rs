@@ -275,7 +275,7 @@ impl<'a> StateEncoder<'a> {
                 self.number(prev.0);
                 self.entry_id(*hint);
             }
-            Body::Heartbeat { commit, round, successor } => {
+            Body::Heartbeat { commit, round, successor, leader_log: _ } => {
                 self.number(5);
                 self.number(commit.0);
                 self.number(*round);

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::net::tls::Impostor;
 use crate::proto::raft as wire;
-use crate::raft::message::{Body, Message, Refusal};
+use crate::raft::message::{Body, LogExtent, Message, Refusal};
 use crate::raft::peer_claim::ClaimCheck;
 use crate::raft::types::{
     Entry, EntryId, Index, NUMBER_MAX, NodeId, Payload, Proposal, RequestId, SnapshotMeta, Term,
@@ -334,7 +334,10 @@ impl Decoder {
             wire::append_request::Body::Heartbeat(beat) => {
                 let successor = NodeId::new(beat.successor);
                 let commit = index("commit", beat.commit)?;
-                Body::Heartbeat { commit, round: beat.round, successor }
+                let committed = index("leader_commit", beat.leader_commit)?;
+                let leader_log =
+                    LogExtent { committed, last: index("leader_last", beat.leader_last)? };
+                Body::Heartbeat { commit, round: beat.round, successor, leader_log }
             }
             wire::append_request::Body::Hello(_) => return Err(Error::Missing("body after hello")),
             wire::append_request::Body::Detour(_) | wire::append_request::Body::Ping(_) => {

@@ -110,10 +110,14 @@ fn bodies() -> impl Strategy<Value = Body> {
         appends(),
         numbers().prop_map(|last| Body::Appended { last: Index(last) }),
         entry_ids().prop_map(|hint| Body::Rejected { prev: hint.index.next(), hint }),
-        (numbers(), any::<u64>(), 0..4u64).prop_map(|(commit, round, successor)| {
-            let successor = NodeId::new(successor);
-            Body::Heartbeat { commit: Index(commit), round, successor }
-        }),
+        (numbers(), any::<u64>(), 0..4u64, numbers(), numbers()).prop_map(
+            |(commit, round, successor, committed, last)| {
+                let successor = NodeId::new(successor);
+                let leader_log =
+                    crate::raft::LogExtent { committed: Index(committed), last: Index(last) };
+                Body::Heartbeat { commit: Index(commit), round, successor, leader_log }
+            }
+        ),
         any::<u64>().prop_map(|round| Body::HeartbeatReply { round }),
         (numbers(), configs()).prop_map(|(index, config)| {
             let last = EntryId { term: Term(3), index: Index(index) };

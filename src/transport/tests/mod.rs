@@ -303,7 +303,12 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 fn beat(round: u64) -> Body {
-    Body::Heartbeat { commit: Index(3), round, successor: None }
+    Body::Heartbeat {
+        commit: Index(3),
+        round,
+        successor: None,
+        leader_log: crate::raft::LogExtent::default(),
+    }
 }
 
 fn entries(first: u64, count: u64, bytes: usize) -> Body {

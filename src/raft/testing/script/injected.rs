@@ -50,6 +50,7 @@ pub(super) fn parse_body(args: &mut ArgumentConsumer<'_>) -> Result<Body, Box<dy
             commit: Index(number(args, "commit")?),
             round: number(args, "round")?,
             successor: args.take_key("for").map(str::parse).transpose()?.map(id),
+            leader_log: crate::raft::LogExtent::default(),
         },
         "HeartbeatReply" => Body::HeartbeatReply { round: number(args, "round")? },
         "TimeoutNow" => Body::TimeoutNow,
