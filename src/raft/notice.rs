@@ -80,6 +80,8 @@ pub enum Notice {
         /// Ticks without a quorum.
         ticks: u32,
     },
+    /// This leader commits nothing although a quorum answers it, and steps down.
+    Resigned,
     /// The leader's log contradicts an entry that is committed here. The message was dropped; the
     /// caller has to stop this member.
     Contradicted {

@@ -72,7 +72,7 @@ impl EngineConfig {
 
 impl<T: Replies> Engine<T> {
     pub(super) fn change(&mut self, changes: Vec<Change>, reply: T::Done) {
-        if self.seen.leader.is_none() && self.leaderless_too_long() {
+        if self.has_lost_leader() {
             return self.fail([Reply::Done(reply)], RequestError::NoLeader);
         }
         let deadline = self.deadline();

@@ -248,6 +248,7 @@ impl<T: Replies> Engine<T> {
             Event::Message(message) => {
                 if let Some(message) = intake::admitted(message) {
                     self.snapshots.note_received(&message);
+                    self.note_leader_log(&message);
                     self.step(message);
                 }
             }
@@ -315,7 +316,7 @@ impl<T: Replies> Engine<T> {
                 self.raft.tick();
             }
             self.in_flight.tick();
-            self.tick_commit_wait();
+            self.tick_stalls();
         }
         // Deadlines are coarse: checking all requests every few ticks is enough.
         if self.now.is_multiple_of(8) {
@@ -323,7 +324,7 @@ impl<T: Replies> Engine<T> {
             self.tick_laggards();
             self.tick_snapshots();
         }
-        if self.seen.leader.is_none() && self.leaderless_too_long() {
+        if self.has_lost_leader() {
             let proposals = self.pending_proposals.give_up_queued().into_iter();
             let reads = self.reads.give_up_queued().into_iter().map(ReadWaiter::into_reply);
             self.fail(proposals.map(Reply::Proposal).chain(reads), RequestError::NoLeader);
@@ -334,7 +335,11 @@ impl<T: Replies> Engine<T> {
         self.transfer_leadership_if_unfit();
     }
 
-    fn leaderless_too_long(&self) -> bool {
+    /// Whether this member has known no leader for longer than an election takes.
+    pub(crate) fn has_lost_leader(&self) -> bool {
+        if self.seen.leader.is_some() {
+            return false;
+        }
         // If the election timeout has grown beyond its configured value, extend the wait for a
         // leader by twice that growth.
         let longer =
@@ -422,6 +427,8 @@ impl<T: Replies> Engine<T> {
         }
         self.retry_at = 0;
         self.laggards.clear();
+        self.stalls.leader_changed();
+        self.observe_lag();
         mutate!(ResubmitEarly => self.pending_proposals.on_new_term(soft_state.term));
         self.pending_proposals.shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
         self.reads.requeue();

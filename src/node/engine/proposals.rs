@@ -33,7 +33,7 @@ impl<T: Replies> Engine<T> {
         if self.halted_before().is_some() {
             return self.fail([Reply::Proposal(reply)], RequestError::ApplyHalted);
         }
-        if self.seen.leader.is_none() && self.leaderless_too_long() {
+        if self.has_lost_leader() {
             return self.fail([Reply::Proposal(reply)], RequestError::NoLeader);
         }
         let deadline = self.deadline();

@@ -1,26 +1,83 @@
-//! Notices that writes have stopped although the members still hear each other (ADR 60).
+//! Notices that writes time out although the members still hear each other (ADR 60).
 //!
 //! | state | evidence | consequence |
 //! |---|---|---|
-//! | the disk is *stalled* | a write takes much longer than recent ones (`in_flight`) | a leader transfers leadership |
+//! | the disk is *stalled* | a write takes much longer than recent ones (`in_flight`) | a leader transfers leadership, and a follower starts no election |
 //! | the disk is *hung* | a stall outlasts the request timeout | the member is not ready, and answers no heartbeat |
-//! | the *commit is stalled* | entries have waited for the request timeout, and none was committed | the member is not ready |
+//! | the *commit is stalled* | the leader's entries have waited for the request timeout, and none was committed | no member is ready, and the leader may resign |
+//! | the member is *behind* | an entry that was committed a request timeout ago is not applied here | the member is not ready |
 //!
 //! A hung follower thus counts in no quorum: a leader that is left with too few others steps down.
-//! The third rule covers every other cause. It deposes no leader, because the leader may be sending
-//! the snapshot that restores its quorum.
+//! The last two rules cover every other cause. They need no request of a client, because each
+//! heartbeat tells how far the leader's log reaches.
 
 use crate::node::client::reply::Replies;
-use crate::raft::{Body, Index, Message};
+use crate::node::status::Lag;
+use crate::raft::{Body, Index, LogExtent, Message, NodeId, Role, is_quorum};
 
 use super::Engine;
 
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
-    /// The commit index at the last tick.
-    commit: Index,
-    /// For how many ticks entries have waited behind `commit`.
-    commit_wait_ticks: u32,
+    /// The extent in the last heartbeat of the current leader.
+    heard: Option<LogExtent>,
+    /// The leader's commit index, while later entries wait.
+    commit: Standstill<Index>,
+    /// The sum of the voters' match indexes, while this member leads and its entries wait.
+    replication: Standstill<u128>,
+    lag: LagMeter,
+}
+
+/// Measures for how long a value has not risen to a new height.
+#[derive(Debug, Default)]
+struct Standstill<V> {
+    highest: Option<V>,
+    ticks: u32,
+}
+
+impl<V: Ord> Standstill<V> {
+    /// Counts a tick. `None` means that the value is not expected to rise.
+    fn tick(&mut self, value: Option<V>) {
+        if value.is_some() && value <= self.highest {
+            self.ticks = self.ticks.saturating_add(1);
+        } else {
+            *self = Self { highest: value, ticks: 0 };
+        }
+    }
+}
+
+/// Measures in rounds how long a committed entry takes until it is applied here. A round ends when
+/// this member has applied all that the leader had committed at its start.
+#[derive(Debug, Default)]
+struct LagMeter {
+    verdict: Lag,
+    goal: Index,
+    round_ticks: u32,
+}
+
+impl LagMeter {
+    fn observe(&mut self, committed: Index, applied: Index, ticks_max: u32) {
+        if applied < self.goal.min(committed) {
+            if self.round_ticks > ticks_max {
+                self.verdict = Lag::Behind;
+            }
+            return;
+        }
+        // Demand a margin for the recovery, so that a member at the limit does not flap.
+        let was_quick = self.goal > Index(0) && self.round_ticks <= ticks_max / 2;
+        if applied >= committed || was_quick {
+            self.verdict = Lag::Small;
+        }
+        self.goal = committed;
+        self.round_ticks = 0;
+    }
+}
+
+impl Stalls {
+    /// Starts over, because a new leader deserves its own time to commit.
+    pub(super) fn leader_changed(&mut self) {
+        *self = Self { lag: std::mem::take(&mut self.lag), ..Self::default() };
+    }
 }
 
 impl<T: Replies> Engine<T> {
@@ -35,31 +92,122 @@ impl<T: Replies> Engine<T> {
         is_late && self.disk_stalled()
     }
 
-    /// Whether entries have waited for so long that requests time out, although there is a leader.
-    /// A member with a hung disk cannot tell: it takes no entries, while the others may commit.
+    /// Whether the leader's entries have waited for so long that requests time out.
     pub(crate) fn commit_stalled(&self) -> bool {
-        let is_late = self.stalls.commit_wait_ticks > self.config.request_ticks;
-        is_late && self.awaits_commit() && !self.disk_hung()
+        self.stalls.commit.ticks > self.config.request_ticks
     }
 
-    fn awaits_commit(&self) -> bool {
-        let commit = self.raft.committed();
-        commit == self.stalls.commit
-            && commit < self.raft.last_index()
-            && self.seen.leader.is_some()
+    pub(crate) fn lag(&self) -> Lag {
+        self.stalls.lag.verdict
     }
 
-    pub(super) fn tick_commit_wait(&mut self) {
-        let waited_ticks = self.stalls.commit_wait_ticks.saturating_add(1);
-        self.stalls.commit_wait_ticks = if self.awaits_commit() { waited_ticks } else { 0 };
-        self.stalls.commit = self.raft.committed();
+    fn leader_log(&self) -> Option<LogExtent> {
+        if self.seen.role == Role::Leader {
+            Some(self.raft.log_extent())
+        } else {
+            self.stalls.heard
+        }
     }
 
-    /// Whether this member withholds `message` because its disk is hung.
-    ///
-    /// Example: the disks of members 2 and 3 hang. If both still answered heartbeats, member 1
-    /// would go on leading, and would look healthy while every write fails.
+    /// Records the extent in a heartbeat, if that came from the current leader.
+    pub(super) fn note_leader_log(&mut self, message: &Message) {
+        if let Body::Heartbeat { leader_log, .. } = message.body
+            && (self.seen.leader, self.seen.term) == (Some(message.from), message.term)
+        {
+            self.stalls.heard = Some(leader_log);
+            self.observe_lag();
+        }
+    }
+
+    pub(super) fn observe_lag(&mut self) {
+        if let Some(log) = self.leader_log() {
+            self.stalls.lag.observe(log.committed, self.applied, self.config.request_ticks);
+        }
+    }
+
+    pub(super) fn tick_stalls(&mut self) {
+        let log = self.leader_log();
+        if log.is_some() {
+            self.stalls.lag.round_ticks = self.stalls.lag.round_ticks.saturating_add(1);
+            self.observe_lag();
+        } else if self.has_lost_leader() && self.caught_up() {
+            // The others may have committed any amount meanwhile.
+            self.stalls.lag = LagMeter { verdict: Lag::Unknown, ..LagMeter::default() };
+        }
+        let waiting = log.filter(|log| log.committed < log.last);
+        self.stalls.commit.tick(waiting.map(|log| log.committed));
+        let is_waiting_leader = waiting.is_some() && self.seen.role == Role::Leader;
+        let replicated = is_waiting_leader.then(|| self.replicated()).flatten();
+        self.stalls.replication.tick(replicated);
+        if self.should_resign() {
+            self.raft.resign();
+        }
+    }
+
+    /// A number that grows while any voter takes entries. `None` while a voter gets a snapshot.
+    fn replicated(&self) -> Option<u128> {
+        let voters =
+            self.raft.match_indexes().filter(|(id, _)| self.raft.membership().is_voter(*id));
+        let part = |(id, matched): (NodeId, Index)| {
+            (!self.is_being_sent_snapshot(id)).then_some(u128::from(matched.0))
+        };
+        voters.map(part).sum()
+    }
+
+    /// A leader resigns only if no voter gets closer to its log, and the other voters can elect one
+    /// of their own. Otherwise an election would only abort the transfer that restores the quorum.
+    fn should_resign(&self) -> bool {
+        // Wait until followers with hung disks have fallen silent, since they can elect nobody.
+        let ticks_max = self.config.request_ticks + 2 * self.raft.election_ticks_max();
+        self.stalls.replication.ticks > ticks_max
+            && self.raft.role() == Role::Leader
+            && is_quorum(self.raft.membership(), |voter| self.raft.is_in_touch(voter))
+    }
+
+    /// Whether this member withholds `message` because of its disk.
     pub(super) fn withholds(&self, message: &Message) -> bool {
-        matches!(message.body, Body::HeartbeatReply { .. }) && self.disk_hung()
+        match message.body {
+            // Example: the disks of members 2 and 3 hang. If both still answered heartbeats, member
+            // 1 would go on leading, and would look healthy while every write fails.
+            Body::HeartbeatReply { .. } => self.disk_hung(),
+            // Example: member 3 wins a pre-vote and cannot save its new term. It would ignore its
+            // leader from then on, and could pass on no keep-alive.
+            Body::RequestVote { pre_vote: true, .. } => self.disk_stalled(),
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u32 = 100;
+
+    /// The verdict after a cluster has committed an entry in each tick, which this member applied
+    /// after each of these delays in turn.
+    fn verdict(delays: &[u64]) -> Lag {
+        let (mut meter, mut committed) = (LagMeter::default(), 1000);
+        for delay in delays {
+            for _ in 0..10 * LIMIT {
+                committed += 1;
+                meter.round_ticks += 1;
+                meter.observe(Index(committed), Index(committed - delay), LIMIT);
+            }
+        }
+        meter.verdict
+    }
+
+    #[test]
+    fn member_is_behind_from_the_request_timeout_until_its_lag_is_half_of_that() {
+        for (delays, expected) in [
+            (&[0][..], Lag::Small),
+            (&[100], Lag::Small),
+            (&[102], Lag::Behind),
+            (&[102, 60], Lag::Behind),
+            (&[102, 50], Lag::Small),
+        ] {
+            assert_eq!(verdict(delays), expected, "{delays:?}");
+        }
     }
 }

@@ -22,6 +22,18 @@ use crate::raft::{Index, NodeId, Role, Term};
 /// leader's.
 pub(crate) type MatchIndexes = Arc<BTreeMap<NodeId, Index>>;
 
+/// How long committed entries take until they are applied at this member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Lag {
+    /// Less than the request timeout.
+    #[default]
+    Small,
+    /// The member was cut off, and has not yet applied what was committed meanwhile.
+    Unknown,
+    /// Longer than the request timeout.
+    Behind,
+}
+
 /// A snapshot of one member's state. Published by the driver whenever it changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a question that a probe may ask")]

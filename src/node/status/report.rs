@@ -139,6 +139,14 @@ impl Reporter {
                 let peer = follower.get();
                 info!(target: RAFT, peer, "writes are slowed down while a follower catches up");
             }
+            Notice::Resigned => {
+                warn!(
+                    target: RAFT,
+                    "this leader steps down, because the other voters answer but take none of its \
+                     entries: check that large packets from this host reach them"
+                );
+                self.cause = Some("no entry was committed".to_owned());
+            }
             Notice::QuorumLost { silent, ticks } => {
                 let silent = ids(&silent);
                 if let Some(suppressed) = self.limit.admit(Line::QuorumLost, now) {

@@ -40,8 +40,10 @@ struct Cluster {
     hung: BTreeSet<NodeId>,
     /// The last batch that each member in `hung` has begun to write.
     unwritten: BTreeMap<NodeId, raft::PersistSeq>,
-    /// Whether the network drops every append that has entries, and delivers all else.
-    loses_entries: bool,
+    /// Members whose links drop every append that has entries, and deliver all else.
+    loses_entries: BTreeSet<NodeId>,
+    /// Members to which a snapshot is on its way. It never arrives.
+    snapshots_begun: BTreeSet<NodeId>,
     /// Members whose state machine has halted.
     halted: BTreeSet<NodeId>,
     applied: BTreeMap<NodeId, Vec<Bytes>>,
@@ -115,7 +117,8 @@ impl Cluster {
             down: BTreeSet::new(),
             hung: BTreeSet::new(),
             unwritten: BTreeMap::new(),
-            loses_entries: false,
+            loses_entries: BTreeSet::new(),
+            snapshots_begun: BTreeSet::new(),
             halted: BTreeSet::new(),
             applied: BTreeMap::new(),
             withheld: Vec::new(),
@@ -193,10 +196,8 @@ impl Cluster {
                         self.reached = Some(table.peers);
                     }
                     Effect::SoftState(_) | Effect::Notice(_) => {}
-                    Effect::Restore(_)
-                    | Effect::RemoveReceived(_)
-                    | Effect::SaveSnapshot
-                    | Effect::SendSnapshot { .. } => {
+                    Effect::SendSnapshot { to } => self.snapshots_begun.extend([to]),
+                    Effect::Restore(_) | Effect::RemoveReceived(_) | Effect::SaveSnapshot => {
                         unreachable!("nothing here is large enough for a snapshot")
                     }
                 }
@@ -226,7 +227,12 @@ impl Cluster {
             }
             for message in std::mem::take(&mut self.network) {
                 let is_lost = match &message.body {
-                    raft::Body::Append { entries, .. } => self.loses_entries && !entries.is_empty(),
+                    raft::Body::Append { entries, .. } => {
+                        !entries.is_empty()
+                            && [message.from, message.to]
+                                .iter()
+                                .any(|end| self.loses_entries.contains(end))
+                    }
                     _ => false,
                 };
                 let reached = self.members.contains_key(&message.to)

@@ -14,7 +14,22 @@ use crate::raft::replication::progress::Progress;
 use crate::raft::types::NodeId;
 use crate::testpoints::{Mark, mark};
 
+/// For how many election timeouts a leader that has resigned starts no campaign. Its log is the
+/// longest, so it would otherwise win again.
+const RESIGNED_TIMEOUTS: u32 = 4;
+
 impl RaftNode {
+    /// Makes this leader step down although a quorum answers it, and lets the others elect first.
+    /// A transfer cannot do that, because its target must first get the whole log.
+    pub(crate) fn resign(&mut self) {
+        self.out.note(Notice::Resigned);
+        self.become_follower(None);
+        if let Some(follower) = self.role.follower_mut() {
+            follower.timeout_ticks = RESIGNED_TIMEOUTS * self.config.election_ticks_max;
+        }
+        self.assert_invariants();
+    }
+
     /// Steps down if no quorum was heard from for an election timeout. Returns whether it did.
     pub(crate) fn step_down_without_quorum(&mut self) -> bool {
         let silent_max = self.election_ticks_max();
