@@ -210,15 +210,17 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
     let handle = &shared.handle;
     let status = handle.status();
     let leader = status.leader.ok_or(RequestError::NoLeader)?;
-    if leader == status.node_id {
-        return handle.lease_times(requests).await;
-    }
-    let calls = shared.calls.as_ref().ok_or(RequestError::NotLeader)?;
     let mut statuses = handle.watch_status();
-    // Confirm the leader's term only if this member is ready. A member that is not ready may have
-    // lost its disk, and forgotten a later term.
-    let term = if status.ready { status.term } else { Term(0) };
-    let call = calls.lease_times(term, leader, requests);
+    let call = async {
+        if leader == status.node_id {
+            return handle.lease_times(requests).await;
+        }
+        let calls = shared.calls.as_ref().ok_or(RequestError::NotLeader)?;
+        // Confirm the leader's term only if this member is ready. A member that is not ready may
+        // have lost its disk, and forgotten a later term.
+        let term = if status.ready { status.term } else { Term(0) };
+        calls.lease_times(term, leader, requests).await
+    };
     tokio::select! {
         // Check for a leader change first, so that a deposed leader's late reply is discarded.
         biased;
@@ -261,6 +263,32 @@ mod tests {
         let (reply, answer) = oneshot::channel();
         queue.send(reply).await.expect("the batcher runs");
         answer.await.expect("a reply");
+    }
+
+    /// A remote leader for which every lease has ended.
+    struct NextLeader;
+
+    impl LeaderCalls for NextLeader {
+        fn lease_times(
+            &self,
+            _: Term,
+            _: NodeId,
+            asked: Vec<LeaseRequest>,
+        ) -> BoxFuture<'static, Times> {
+            Box::pin(async move { Ok(vec![None; asked.len()]) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keep_alive_at_a_deposed_leader_goes_to_the_next_one() {
+        let (handle, mut ends) = Handle::for_tests(Arc::default(), Vec::new());
+        let batcher = LeaseBatcher::new(handle, Some(Arc::new(NextLeader)));
+        tokio::spawn(batcher.clone().run());
+        let request = LeaseRequest { lease: crate::kv::LeaseId(7), keep_alive: true };
+        let answer = batcher.request(request).await.expect("the batcher runs");
+        let _unanswered = ends.requests.recv().await.expect("the local call");
+        ends.status.send_modify(|status| Arc::make_mut(status).leader = NodeId::new(2));
+        assert_eq!(answer.received().await, Ok(None));
     }
 
     #[tokio::test(start_paused = true)]

@@ -261,6 +261,9 @@ impl<T: Replies> Engine<T> {
         if self.raft.role() != Role::Leader || self.raft.term() != term {
             return;
         }
+        if self.leases.lessor.idle_ticks(self.now) == 0 {
+            self.postpone_awaited_leases();
+        }
         let Due { expired, checkpoints } = self.leases.lessor.due(self.now);
         let mut proposals = Vec::new();
         for id in expired {
@@ -276,6 +279,19 @@ impl<T: Replies> Engine<T> {
         }
         if !proposals.is_empty() {
             self.raft.propose_as_leader(proposals);
+        }
+    }
+
+    /// Postpones the expiry of the leases whose keep-alives wait here.
+    ///
+    /// Example: the leader's disk hangs, so it applies nothing and answers no keep-alive. Its
+    /// followers would still commit the expiry.
+    fn postpone_awaited_leases(&mut self) {
+        for waiter in self.reads.waiters() {
+            let ReadWaiter::Leases(pending) = waiter else { continue };
+            for request in pending.requests.iter().filter(|request| request.keep_alive) {
+                self.leases.lessor.postpone(request.lease, self.now);
+            }
         }
     }
 

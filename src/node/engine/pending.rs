@@ -40,6 +40,11 @@ impl<R, T> Pending<R, T> {
         self.0.iter().map(|waiting| &waiting.request)
     }
 
+    /// The reply channel of each request.
+    pub(crate) fn replies(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map(|waiting| &waiting.reply)
+    }
+
     /// The state of each request, mutably.
     pub(crate) fn requests_mut(&mut self) -> impl Iterator<Item = &mut R> {
         self.0.iter_mut().map(|waiting| &mut waiting.request)

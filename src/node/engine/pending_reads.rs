@@ -106,6 +106,11 @@ impl<T> Reads<T> {
         self.pending.count() + self.requests.len()
     }
 
+    /// The callers that wait.
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = &T> {
+        self.pending.replies()
+    }
+
     /// Adds a read, unless too many wait already.
     ///
     /// # Errors

@@ -53,6 +53,22 @@ fn lease_expires_after_the_remaining_time_in_its_checkpoint() {
     assert!(revocations(&cluster) > 0, "one second and an election timeout are over");
 }
 
+/// The leader applies no further entry, as if its disk hung, and so cannot answer the request.
+#[test]
+fn lease_does_not_expire_while_its_keep_alive_waits_at_the_leader() {
+    for keep_alive in [true, false] {
+        let (mut cluster, leader) = cluster();
+        apply(&mut cluster, leader, Vec::new());
+        cluster.propose(leader, 1);
+        cluster.tick(1);
+        let requests = vec![LeaseRequest { lease: LeaseId(7), keep_alive }];
+        cluster.give(leader, Event::LeaseTimes { requests, reply: 2 });
+        cluster.tick(5 * TICKS_PER_SECOND);
+        assert!(!cluster.heard.contains_key(&2));
+        assert_eq!(revocations(&cluster) == 0, keep_alive);
+    }
+}
+
 #[test]
 fn lease_expires_under_write_overload() {
     let (mut cluster, leader) = cluster();

@@ -340,6 +340,14 @@ impl Lessor {
         Renewal::Waits
     }
 
+    /// Keeps a lease from expiring for an election timeout, because its keep-alive has arrived and
+    /// cannot be answered yet. This needs no quorum, since a lease may always expire late.
+    pub(crate) fn postpone(&mut self, id: LeaseId, now: Tick) {
+        if let Some(lease) = self.leases.get_mut(&id) {
+            lease.expires = lease.expires.max(now + Tick::from(self.config.extension_ticks));
+        }
+    }
+
     /// The outcome of a keep-alive that had to wait.
     pub(crate) fn settled(&self, id: LeaseId, now: Tick) -> Renewal {
         let Some(lease) = self.leases.get(&id) else { return Renewal::Missing };
