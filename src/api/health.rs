@@ -82,7 +82,7 @@ impl Question {
     fn answer(self, status: &node::Status) -> HealthCheckResponse {
         let serving = match self {
             Self::Alive => status.alive,
-            Self::Ready => status.ready,
+            Self::Ready => status.is_ready(),
             Self::Leader => status.leader_confirmed,
             Self::Unknown => {
                 return HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
@@ -171,7 +171,12 @@ mod tests {
 
     fn status(ready: bool, shutting_down: bool) -> Arc<node::Status> {
         let leading = node::Status::leading(NodeId::new(1).expect("positive"));
-        Arc::new(node::Status { ready, leader_confirmed: false, shutting_down, ..leading })
+        Arc::new(node::Status {
+            disk_hung: !ready,
+            leader_confirmed: false,
+            shutting_down,
+            ..leading
+        })
     }
 
     /// The results that a watch reports for this sequence of statuses, and whether it has ended.

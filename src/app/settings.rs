@@ -8,7 +8,9 @@ use crate::api;
 use crate::api::admin;
 use crate::config::Config;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
+use crate::node::status::Lag;
 use crate::node::status::log_terms::TermStarts;
+use crate::node::status::readiness::Circumstances;
 use crate::node::{
     EngineConfig, LessorConfig, Limits, MatchIndexes, Member, Status, clock, driver,
 };
@@ -186,7 +188,9 @@ pub(super) fn first_status(config: &Config, node_id: NodeId, cluster_id: u64) ->
         match_indexes: MatchIndexes::default(),
         proposals_pending: 0,
         alive: true,
-        ready: false,
+        has_lost_leader: false,
+        lag: Lag::Small,
+        circumstances: Circumstances::default(),
         leader_confirmed: false,
         applied_at_start: false,
         lacks_data: true,

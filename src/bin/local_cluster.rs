@@ -113,7 +113,12 @@ struct View {
 
 impl View {
     fn of(status: &Status) -> Self {
-        Self { role: status.role, term: status.term.0, leader: status.leader, ready: status.ready }
+        Self {
+            role: status.role,
+            term: status.term.0,
+            leader: status.leader,
+            ready: status.is_ready(),
+        }
     }
 
     fn describe(self) -> String {

@@ -83,7 +83,7 @@ impl Control {
             State::Changing => false,
             State::Up(handle) => {
                 let status = handle.status();
-                status.ready && status.leader == Some(id)
+                status.is_ready() && status.leader == Some(id)
             }
         };
         self.connected().all(follows).then_some((index, leader))

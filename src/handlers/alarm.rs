@@ -46,12 +46,6 @@ impl Server {
         self.handle().figures().alarms().into_iter().map(|(alarm, _)| alarm).collect()
     }
 
-    /// Whether the data of this member differs from that of the others, or may differ.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        let local_id = self.handle().status().node_id.get();
-        self.handle().figures().is_corrupt(local_id)
-    }
-
     /// Raises NOSPACE when this member is full, clears alarms that are no longer needed, and limits
     /// the compacted history that long reads pin. Never returns.
     pub async fn keep_alarms(self) {

@@ -1,5 +1,4 @@
-//! Decides which calls a member accepts while it is starting, joining or being rebuilt, or is a
-//! stale replica.
+//! Decides which calls a member accepts while it is not ready.
 //!
 //! Each refusal here comes before the call has any effect, so another member can serve the call
 //! instead (ADR 51).
@@ -9,7 +8,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::node::RequestError;
+use crate::node::status::Lag;
+use crate::node::{Obstacle, RequestError, Status};
 use crate::raft::NodeId;
 
 use super::{Error, Server};
@@ -30,30 +30,36 @@ impl Server {
 
     /// Whether this member can serve every call itself, without waiting for a leader or startup.
     pub(crate) fn is_ready(&self) -> bool {
-        let status = self.handle.status();
-        status.ready && !status.removed && !self.handle.is_draining()
+        self.handle.status().is_ready()
     }
 
-    /// Why writes to this member time out, if they do. A read may still succeed, so a health check
-    /// that only reads must also ask this.
-    pub(crate) fn write_obstacle(&self) -> Option<&'static str> {
+    /// Whether this member sends its clients' calls to other members. Every obstacle has that
+    /// effect, unless the member still answers a call as well as another member would.
+    pub(crate) fn diverts_calls(&self) -> bool {
         let status = self.handle.status();
-        if status.disk_hung {
-            Some("the disk of this member completes no write")
-        } else {
-            status.commit_stalled.then_some("entries wait, and none is committed")
+        match status.obstacle() {
+            // A call waits for the next leader or for root, and a stopping member answers its last
+            // calls.
+            None | Some(Obstacle::Election | Obstacle::AuthenticationOff | Obstacle::Stopping) => {
+                false
+            }
+            // A learner that an operator asked for refuses as in etcd.
+            Some(Obstacle::Learner) => !self.handle.membership().stays_learner(status.node_id),
+            // A client's alarm concerns every member, and one of them must take its disarming.
+            Some(Obstacle::Corrupt) => self.has_diverged(),
+            Some(_) => true,
         }
     }
 
-    /// Whether this member is temporarily unable to serve: it is starting, joining, being rebuilt
-    /// or removed, or is a stale replica. A halted member and a permanent learner do not count,
-    /// because their state lasts until an operator acts.
-    pub(crate) fn is_in_transient_state(&self) -> bool {
-        let status = self.handle.status();
-        match self.admit() {
-            _ if status.halted_before.is_some() => false,
-            Ok(()) => status.lacks_data || !status.applied_at_start || self.handle.is_draining(),
-            Err(error) => error != Error::Learner,
+    /// Rejects a call that needs a quorum, if a fault would make it fail or time out here. Other
+    /// obstacles often end within moments, so a call may wait for that.
+    pub(crate) fn refuse_at_fault(&self) -> Result<(), Error> {
+        use Obstacle::{Behind, DiskHung, Frozen, Halted, NoCommit, NoLeader};
+        match self.handle.status().obstacle() {
+            Some(Halted) => Err(RequestError::ApplyHalted.into()),
+            Some(NoLeader) => Err(RequestError::NoLeader.into()),
+            Some(Frozen | DiskHung | Behind | NoCommit) => Err(Error::NotReady),
+            _ => Ok(()),
         }
     }
 
@@ -73,11 +79,11 @@ impl Server {
         }
     }
 
-    /// Waits until this member has caught up after its start. A write that is proposed earlier may
-    /// time out, and then its client cannot know whether a retry is safe.
+    /// Waits until this member has caught up after its start, or after it was cut off. A write that
+    /// is proposed earlier may time out, and then its client cannot know whether a retry is safe.
     pub(crate) async fn wait_for_start(&self) -> Result<(), Error> {
         let status = self.handle.status();
-        if status.applied_at_start && !status.lacks_data {
+        if status.applied_at_start && !status.lacks_data && status.lag != Lag::Unknown {
             return Ok(());
         }
         // Boxed, so that the future of every request stays small.
@@ -126,10 +132,10 @@ impl Server {
         }
     }
 
-    /// Rejects a request if this member is a learner. Replicas are exempt.
-    pub(crate) fn refuse_at_learner(&self) -> Result<(), Error> {
-        let status = self.handle.status();
-        if status.learner && !status.replica { Err(Error::Learner) } else { Ok(()) }
+    /// Rejects a watch if this member's store does not follow the cluster's.
+    pub(crate) fn refuse_without_changes(&self) -> Result<(), Error> {
+        self.refuse_without_data()?;
+        standstill(&self.handle.status()).map_or(Ok(()), Err)
     }
 
     /// Like [`Self::require_leader`], but first waits for an election. The timeout is the same as
@@ -180,5 +186,17 @@ impl Server {
             None if !status.applied_at_start || status.shutting_down => Err(Error::NotReady),
             None => Err(RequestError::NoLeader.into()),
         }
+    }
+}
+
+/// Why this member's watches miss the cluster's changes, if they do. A member without a leader
+/// cannot tell, so as in etcd it ends only the watches that require a leader.
+pub(super) fn standstill(status: &Status) -> Option<Error> {
+    if status.halted_before.is_some() {
+        Some(RequestError::ApplyHalted.into())
+    } else if status.circumstances.is_stale {
+        Some(Error::ReplicaStale)
+    } else {
+        status.is_left_behind().then_some(Error::NotReady)
     }
 }

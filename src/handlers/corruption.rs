@@ -50,7 +50,7 @@ impl Server {
         loop {
             // Read the alarm before the hashes. One log entry sets both, so the other order could
             // see the alarm and miss the differing hash.
-            let has_alarm = self.has_corruption_alarm();
+            let has_alarm = self.has_diverged();
             if self.hash_differs(local_report).await {
                 return Divergence::HashDiffers;
             }
@@ -83,7 +83,7 @@ impl Server {
         let alarms = self.known_alarms();
         let is_due = alarms.len() >= ALARMS_MAX
             && self.handle().status().leader_confirmed
-            && !self.is_corrupt()
+            && !self.handle().status().circumstances.is_corrupt
             && self.handle().read_store(Store::has_no_majority_hash).await;
         if !is_due {
             return Ok(());
@@ -123,7 +123,7 @@ impl Server {
         let request = HashReportRequest { check, member, hash };
         match self.write(&Caller::member(), request).await {
             Ok(_) => debug!(check, hash, "reported the store's hash for the corruption check"),
-            Err(_) if self.has_corruption_alarm() => {}
+            Err(_) if self.has_diverged() => {}
             Err(error) => warn!(check, ?error, "could not report the corruption check's hash"),
         }
         Some(request)
@@ -153,11 +153,11 @@ impl Server {
     /// Rejects requests once the corruption check has found that this member's data differs from
     /// the majority's. An alarm that a client raises does not have this effect.
     pub(super) fn refuse_when_corrupt(&self) -> Result<(), Error> {
-        if self.has_corruption_alarm() { Err(RequestError::Stopped.into()) } else { Ok(()) }
+        if self.has_diverged() { Err(RequestError::Stopped.into()) } else { Ok(()) }
     }
 
     /// Whether a hash check has raised the `CORRUPT` alarm for this member.
-    fn has_corruption_alarm(&self) -> bool {
+    pub(crate) fn has_diverged(&self) -> bool {
         let is_own = |member| member == self.handle().status().node_id.get();
         self.handle().figures().alarms().into_iter().any(|(alarm, automatic)| {
             automatic && alarm.kind == AlarmKind::Corrupt && is_own(alarm.member)

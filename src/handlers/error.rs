@@ -39,7 +39,7 @@ pub enum Error {
     NotEnoughStarted,
     /// Learners do not serve this request.
     Learner,
-    /// This member is starting, joining, being rebuilt or leaving. The request had no effect.
+    /// This member cannot serve for the moment. The request had no effect.
     NotReady,
     /// The data do not fit the quota of the learner that is to be promoted.
     QuotaTooSmall,

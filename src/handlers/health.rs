@@ -85,7 +85,13 @@ impl HealthMonitor {
         let Shared { handle, health, .. } = &*self.0;
         let results = |status: &Status| {
             let has_leader = status.leader.is_some();
-            (status.alive, status.ready, status.leader_confirmed, status.shutting_down, has_leader)
+            (
+                status.alive,
+                status.is_ready(),
+                status.leader_confirmed,
+                status.shutting_down,
+                has_leader,
+            )
         };
         health.send_if_modified(|published| {
             let status = handle.status();
@@ -125,7 +131,7 @@ mod tests {
             (is_woken, stopping.has_changed().expect("the channel is open"))
         };
         assert_eq!(wakes(|status| status.term = Term(6)), (false, false));
-        assert_eq!(wakes(|status| status.ready = false), (true, false));
+        assert_eq!(wakes(|status| status.disk_hung = true), (true, false));
         assert_eq!(wakes(|status| status.shutting_down = true), (true, false));
         monitor.set_stopping();
         assert_eq!(wakes(|_| ()), (false, true));

@@ -188,8 +188,7 @@ impl Server {
     /// [`Error::Request`] if the member is stopping, or if the client requires a leader and none
     /// was known for longer than an election takes.
     pub fn watch(&self, requires_leader: bool) -> Result<WatchStream, Error> {
-        self.refuse_when_halted()?;
-        self.refuse_without_recent_data()?;
+        self.refuse_without_changes()?;
         if requires_leader && *self.health.leaderless().borrow() {
             self.require_leader()?;
         }

@@ -19,7 +19,7 @@ pub struct StoreFigures(Arc<Shared>);
 struct Shared {
     figures: Mutex<Figures>,
     /// Outside the lock, because every request reads this flag.
-    forbids_changes: AtomicBool,
+    has_corrupt_alarm: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -73,12 +73,8 @@ impl StoreFigures {
 
     /// Whether the data of `member` [may be corrupt](Store::is_corrupt).
     pub(crate) fn is_corrupt(&self, member: u64) -> bool {
-        self.0.figures.locked().alarms.is_corrupt(member)
-    }
-
-    /// Whether a `CORRUPT` alarm forbids all changes of data.
-    pub(crate) fn forbids_changes(&self) -> bool {
-        self.0.forbids_changes.load(Ordering::Relaxed)
+        self.0.has_corrupt_alarm.load(Ordering::Relaxed)
+            && self.0.figures.locked().alarms.is_corrupt(member)
     }
 
     /// Whether the store [is unused](Store::is_unused).
@@ -104,6 +100,8 @@ impl StoreFigures {
             is_unused: store.is_unused(),
         };
         *self.0.figures.locked() = figures;
-        self.0.forbids_changes.store(store.alarms.forbid_changes(), Ordering::Relaxed);
+        let has_corrupt_alarm =
+            store.alarms.iter().any(|(alarm, _)| alarm.kind == super::AlarmKind::Corrupt);
+        self.0.has_corrupt_alarm.store(has_corrupt_alarm, Ordering::Relaxed);
     }
 }

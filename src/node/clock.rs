@@ -129,7 +129,7 @@ mod tests {
         let (handle, ends) = crate::node::Handle::for_tests(Arc::default(), vec![]);
         let verdicts = || {
             let status = handle.status();
-            [status.alive, status.ready, status.leader_confirmed]
+            [status.alive, status.is_ready(), status.leader_confirmed]
         };
         assert_eq!(verdicts(), [true; 3]);
         ends.watchdog.beat();

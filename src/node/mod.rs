@@ -53,5 +53,6 @@ pub(crate) use status::entry_times::{EntryTime, EntryTimes, Interval};
 pub(crate) use status::load::{CallSample, LoadHistory, LoadSample};
 pub use status::members::Member;
 pub(crate) use status::members::Members;
+pub(crate) use status::readiness::Obstacle;
 pub(crate) use status::{MatchIndexes, MemberReport, TimelineEvent};
 pub(crate) use workers::disk_space::DiskSpace;

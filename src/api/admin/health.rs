@@ -4,13 +4,14 @@ use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use crate::handlers::{Consistency, REPLICA_STALE};
+use crate::handlers::Consistency;
 use crate::kv::AlarmKind;
+use crate::node::Obstacle;
 
 use super::probes;
 use super::{Admin, query_values, text};
 
-/// This member is healthy if it has space and no alarm, knows a leader, and a read succeeds. With
+/// This member is healthy if it is ready, has space and no alarm, and a read succeeds. With
 /// `?serializable=true` only this member is checked. `?exclude=NOSPACE` ignores a lack of space.
 pub(super) async fn show(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
     let serializable = query_values(query.as_deref(), "serializable").first() == Some(&"true");
@@ -38,19 +39,19 @@ async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(
     if !serializable && admin.server.require_leader().is_err() {
         return Err("RAFT NO LEADER".to_owned());
     }
-    // A member without data passes the serializable check, because that check is used as a liveness
-    // probe, and a restart would not help.
-    if serializable && admin.server.refuse_without_data().is_err() {
+    // A member without recent data passes the serializable check, because that check is used as a
+    // liveness probe, and a restart would not help.
+    if serializable && admin.server.refuse_without_recent_data().is_err() {
         return Ok(());
-    }
-    // A stale replica passes the serializable (liveness) check, because a restart would not help it
-    // catch up. It fails the linearizable check.
-    if admin.server.handle().is_stale() {
-        return if serializable { Ok(()) } else { Err(format!("RANGE ERROR:{REPLICA_STALE}")) };
     }
     let consistency =
         if serializable { Consistency::Serializable } else { Consistency::Linearizable };
-    probes::read(&admin.server, consistency).await.map_err(|error| format!("RANGE ERROR:{error}"))
+    let read = probes::read(&admin.server, consistency).await;
+    // As in etcd, a learner is healthy, and the alarms above can be excluded.
+    let counts =
+        |obstacle| !serializable && !matches!(obstacle, Obstacle::Learner | Obstacle::Corrupt);
+    let healthy = read.and_then(|()| probes::is_clear(&admin.server, counts));
+    healthy.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
 /// The name of this kind of alarm in etcd.

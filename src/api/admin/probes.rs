@@ -1,7 +1,8 @@
 //! `/livez` and `/readyz`: named checks, each also available under its own path.
 //!
 //! A member is alive if a restart would not help it, and ready if it should receive requests. The
-//! names and texts are those of etcd, which lacks the checks `event_loop` and `started`.
+//! names and texts are those of etcd, which lacks the checks `event_loop` and `started`. Each
+//! [`Obstacle`] fails a check of `/readyz`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use crate::handlers::{self, Consistency, Server};
+use crate::node::{Obstacle, Status};
 
 use super::{Admin, query_values, text};
 
@@ -33,7 +35,7 @@ enum Check {
     Apply,
     /// This member is a voter or a replica.
     NonLearner,
-    /// This member has applied all that was committed when it started, and is not shutting down.
+    /// This member has applied all that was committed when it started, and is not leaving.
     Started,
 }
 
@@ -65,21 +67,61 @@ fn check_write_time(held: Duration) -> Result<(), String> {
     Ok(())
 }
 
+/// The check of `/readyz` that `obstacle` fails.
+const fn check_of(obstacle: Obstacle) -> Check {
+    use Obstacle::{
+        AuthenticationOff, Behind, Corrupt, DiskHung, Draining, Election, Frozen, Halted, Learner,
+        NoCommit, NoData, NoLeader, Removed, Returning, Stale, Starting, Stopping,
+    };
+    match obstacle {
+        Corrupt => Check::DataCorruption,
+        Halted => Check::Apply,
+        Learner => Check::NonLearner,
+        Starting | Stopping | Draining | Removed => Check::Started,
+        NoData | Stale => Check::SerializableRead,
+        Frozen | DiskHung | NoLeader | Election | Behind | NoCommit | Returning
+        | AuthenticationOff => Check::LinearizableRead,
+    }
+}
+
+/// Describes `obstacle`, with etcd's text if etcd has one.
+fn reason(server: &Server, status: &Status, obstacle: Obstacle) -> String {
+    match (obstacle, status.halted_before) {
+        (Obstacle::Corrupt, _) => "alarm activated: CORRUPT".to_owned(),
+        (Obstacle::Learner, _) => "not supported for learner".to_owned(),
+        (Obstacle::NoLeader | Obstacle::Election, _) => "etcdserver: no leader".to_owned(),
+        (Obstacle::Stale, _) => handlers::REPLICA_STALE.to_owned(),
+        (Obstacle::Halted, Some(index)) => {
+            format!("log entry {index} is not understood by this release: upgrade this member")
+        }
+        (Obstacle::NoData, _) => {
+            let conditions = server.handle().conditions();
+            let awaited = conditions.start_awaits.as_ref().or(conditions.survey_awaits.as_ref());
+            let awaited = awaited.map_or_default(|awaited| format!(": it {awaited}"));
+            format!("this member {obstacle}{awaited}")
+        }
+        _ => format!("this member {obstacle}"),
+    }
+}
+
+/// Fails with the first obstacle that `counts`.
+pub(super) fn is_clear(server: &Server, counts: impl Fn(Obstacle) -> bool) -> Result<(), String> {
+    let status = server.handle().status();
+    let obstacle = status.obstacles().find(|obstacle| counts(*obstacle));
+    obstacle.map_or(Ok(()), |obstacle| Err(reason(server, &status, obstacle)))
+}
+
 /// Checks that a read with this consistency would succeed, without reading a key. As in etcd, a
-/// linearizable read stands for the ability to commit.
+/// linearizable read stands for the ability to commit, and it waits for an election.
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
-    if server.handle().status().lacks_data {
-        // Fail at once, because a linearizable read would block the probe until its timeout.
-        let conditions = server.handle().conditions();
-        let awaited = conditions.start_awaits.as_ref().or(conditions.survey_awaits.as_ref());
-        let awaited = awaited.map_or_default(|awaited| format!(": it {awaited}"));
-        return Err(format!("this member has not received the cluster's data yet{awaited}"));
-    }
-    if let Some(obstacle) = server.write_obstacle()
-        && consistency == Consistency::Linearizable
-    {
-        return Err(obstacle.to_owned());
-    }
+    // Fail at once at an obstacle, because the read could block the probe until its timeout.
+    is_clear(server, |obstacle| match check_of(obstacle) {
+        Check::SerializableRead => true,
+        Check::LinearizableRead => {
+            consistency == Consistency::Linearizable && obstacle != Obstacle::Election
+        }
+        _ => false,
+    })?;
     server.wait_for(consistency).await.map_err(|error| match error {
         handlers::Error::Request(error) => format!("etcdserver: {error}"),
         handlers::Error::NotReady => handlers::NOT_READY.to_owned(),
@@ -175,42 +217,13 @@ impl Check {
         match self {
             Self::EventLoop if server.handle().status().alive => Ok(()),
             Self::EventLoop => Err("the event loop is stalled".to_owned()),
-            Self::DataCorruption => data_corruption(server),
             Self::StoreRead => store_is_readable(server),
             Self::SerializableRead => read(server, Consistency::Serializable).await,
             Self::LinearizableRead => read(server, Consistency::Linearizable).await,
-            Self::Apply => applies(server),
-            Self::NonLearner => non_learner(server),
-            Self::Started => started(server),
+            Self::DataCorruption | Self::Apply | Self::NonLearner | Self::Started => {
+                is_clear(server, |obstacle| check_of(obstacle) == self)
+            }
         }
-    }
-}
-
-fn applies(server: &Server) -> Result<(), String> {
-    match server.handle().status().halted_before {
-        Some(index) => {
-            Err(format!("log entry {index} is not understood by this release: upgrade this member"))
-        }
-        None => Ok(()),
-    }
-}
-
-fn data_corruption(server: &Server) -> Result<(), String> {
-    if server.is_corrupt() { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
-}
-
-fn non_learner(server: &Server) -> Result<(), String> {
-    server.refuse_at_learner().map_err(|_| "not supported for learner".to_owned())
-}
-
-fn started(server: &Server) -> Result<(), String> {
-    let status = server.handle().status();
-    if status.shutting_down {
-        Err("shutting down".to_owned())
-    } else if !status.applied_at_start {
-        Err("still applying the entries that were committed before startup".to_owned())
-    } else {
-        Ok(())
     }
 }
 

@@ -179,7 +179,7 @@ fn view(admin: &Admin) -> StatusView {
         db_size_bytes: store.size_bytes,
         proposals_pending: status.proposals_pending,
         alive: status.alive,
-        ready: status.ready,
+        ready: status.is_ready(),
         applied_at_start: status.applied_at_start,
         disk_stalled: status.disk_stalled,
         disk_hung: status.disk_hung,

@@ -131,6 +131,19 @@ async fn all_probes_pass_on_a_healthy_member() {
 }
 
 #[tokio::test]
+async fn every_obstacle_fails_readiness_and_only_a_stalled_loop_fails_liveness() {
+    for obstacle in node::Obstacle::ALL {
+        let routes = routes(|status| *status = node::Status::with(obstacle));
+        let passes = async |path| get(&routes, path).await.0 == StatusCode::OK;
+        assert!(!passes("/readyz").await, "{obstacle:?}");
+        assert_eq!(passes("/livez").await, obstacle != node::Obstacle::Frozen, "{obstacle:?}");
+        // `/health` judges alarms by the store, which has none here.
+        let is_healthy = matches!(obstacle, node::Obstacle::Learner | node::Obstacle::Corrupt);
+        assert_eq!(passes("/health").await, is_healthy, "{obstacle:?}");
+    }
+}
+
+#[tokio::test]
 async fn v2_request_gets_404_with_a_hint_to_use_v3() {
     let (status, body) = get(&routes(|_| {}), "/v2/keys/greeting").await;
     assert!(status == 404 && body.contains("use v3"), "{status} {body}");
@@ -206,7 +219,7 @@ async fn member_without_data_passes_livez_and_fails_readyz() {
 async fn stopping_member_is_live_and_not_ready() {
     let routes = routes(|status| status.shutting_down = true);
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"));
-    let failed = "[-]started failed: shutting down\n\n";
+    let failed = "[-]started failed: this member is shutting down\n\n";
     assert_eq!(get(&routes, "/readyz/started").await, unavailable(failed));
 }
 

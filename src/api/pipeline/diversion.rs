@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::handlers::{Error, Server};
+use crate::node::RequestError;
 
 use super::forwarding::{Forwarder, Upstream};
 use super::methods::{LEARNER, Method};
@@ -40,20 +41,22 @@ pub(super) struct Diversion<'a> {
 
 impl Diversion<'_> {
     pub(super) async fn destination(self) -> Destination {
-        if self.needs == Needs::OwnQuorum && self.server.write_obstacle().is_some() {
-            return Destination::Nowhere(Error::NotReady);
+        if self.needs == Needs::OwnQuorum
+            && let Err(fault) = self.server.refuse_at_fault()
+        {
+            return Destination::Nowhere(fault);
         }
-        if self.needs == Needs::ThisMember || !self.server.is_in_transient_state() {
+        if self.needs == Needs::ThisMember || !self.server.diverts_calls() {
             return self.admit().await.map_or_else(Destination::Nowhere, |()| Destination::Here);
         }
         tokio::select! {
             biased;
-            destination = self.destination_in_transient_state() => destination,
+            destination = self.diverted() => destination,
             () = self.server.stop_without_data() => Destination::Elsewhere(Error::NotReady),
         }
     }
 
-    async fn destination_in_transient_state(&self) -> Destination {
+    async fn diverted(&self) -> Destination {
         let is_draining = self.server.handle().is_draining();
         // A draining member can still serve, but its removal may cut the call off.
         if self.is_confidential && self.fails_over && is_draining {
@@ -78,7 +81,22 @@ impl Diversion<'_> {
         if let Some(upstream) = search().await {
             return Destination::Peer(upstream);
         }
-        if self.server.is_ready() { Destination::Here } else { Destination::Elsewhere(refusal) }
+        self.without_voter(refusal)
+    }
+
+    /// Decides for a call that this member would rather not serve, and cannot forward.
+    fn without_voter(&self, refusal: Error) -> Destination {
+        let has_fault = self.server.refuse_at_fault() == Err(Error::NotReady);
+        match self.needs {
+            _ if self.server.is_ready() => Destination::Here,
+            // The client has asked for this very error.
+            _ if self.requires_leader && refusal == RequestError::NoLeader.into() => {
+                Destination::Nowhere(refusal)
+            }
+            // These calls still succeed, and this member may be the client's only endpoint.
+            Needs::Data | Needs::Leader if has_fault => Destination::Here,
+            _ => Destination::Elsewhere(refusal),
+        }
     }
 
     async fn admit(&self) -> Result<(), Error> {
@@ -95,13 +113,15 @@ impl Diversion<'_> {
     async fn catch_up(&self) -> Result<(), Error> {
         match self.needs {
             Needs::ThisMember | Needs::Membership => self.admit().await,
-            Needs::Data => {
-                self.server.refuse_without_recent_data()?;
+            _ if self.server.has_diverged() => Err(Error::NotReady),
+            Needs::Data | Needs::Changes => {
+                self.server.refuse_without_changes()?;
                 self.admit().await
             }
-            Needs::Quorum | Needs::OwnQuorum => {
+            Needs::Leader | Needs::Quorum | Needs::OwnQuorum => {
                 self.server.admit()?;
                 self.admit().await?;
+                self.server.refuse_at_fault()?;
                 self.server.wait_for_start().await
             }
         }
@@ -125,7 +145,58 @@ mod tests {
     use super::super::methods::METHODS;
     use super::*;
     use crate::handlers::ResponseMemory;
-    use crate::node::Handle;
+    use crate::node::{Event, Handle, Obstacle, Status};
+
+    /// Where a member with this `obstacle` sends a call if it reaches no ready voter: `H` for here,
+    /// `E` for elsewhere, and `N` for nowhere. The member's own reads succeed.
+    async fn letter(obstacle: Obstacle, needs: Needs) -> char {
+        let (handle, mut ends) = Handle::for_tests(Arc::default(), Vec::new());
+        ends.status.send_replace(Arc::new(Status::with(obstacle)));
+        tokio::spawn(async move {
+            while let Some(Event::Read { reply }) = ends.requests.recv().await {
+                let _ = reply.send(Ok(()));
+            }
+        });
+        let memory = ResponseMemory::new(0, std::sync::mpsc::sync_channel(0).0);
+        let diversion = Diversion {
+            server: &Server::new(handle, memory),
+            forwarder: None,
+            is_confidential: false,
+            method: METHODS.iter().find(|method| method.name == "Put").expect("a method"),
+            needs,
+            requires_leader: false,
+            timeout: None,
+            fails_over: true,
+        };
+        match diversion.destination().await {
+            Destination::Here => 'H',
+            Destination::Elsewhere(_) => 'E',
+            Destination::Nowhere(_) => 'N',
+            Destination::Peer(_) => 'P',
+        }
+    }
+
+    #[tokio::test]
+    async fn member_with_a_fault_takes_only_the_calls_that_still_succeed() {
+        use Needs::{Changes, Data, Leader, OwnQuorum, Quorum, ThisMember};
+        for (obstacle, expected) in [
+            (Obstacle::DiskHung, "EENHHH"),
+            (Obstacle::Behind, "EENHHH"),
+            (Obstacle::NoCommit, "EHNHHH"),
+            (Obstacle::Frozen, "EHNHHH"),
+            (Obstacle::NoLeader, "EHNEHH"),
+            (Obstacle::Halted, "EENEEH"),
+            (Obstacle::Election, "HHHHHH"),
+            (Obstacle::Returning, "HHHHHH"),
+            (Obstacle::Stopping, "HHHHHH"),
+        ] {
+            let mut found = String::new();
+            for needs in [Quorum, Changes, OwnQuorum, Leader, Data, ThisMember] {
+                found.push(letter(obstacle, needs).await);
+            }
+            assert_eq!(found, expected, "{obstacle:?}");
+        }
+    }
 
     #[tokio::test]
     async fn draining_member_refuses_a_confidential_call_only_if_its_client_fails_over() {

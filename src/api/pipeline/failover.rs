@@ -60,6 +60,8 @@ pub(super) struct Failover {
     pub(super) method: &'static Method,
     pub(super) client: Client,
     pub(super) has_deadline: bool,
+    /// Whether the client wants an error if there is no leader.
+    pub(super) requires_leader: bool,
 }
 
 impl Failover {
@@ -128,6 +130,7 @@ impl Failover {
         // reuses the key of the first attempt.
         let is_repeatable = is(Error::NotReady)
             || is(Error::ReplicaStale)
+            || (!self.requires_leader && is(RequestError::NoLeader.into()))
             || (self.method.is(LONG) && is(RequestError::Stopped.into()));
         is_repeatable.then(|| self.repeatable(status))
     }
@@ -146,7 +149,7 @@ mod tests {
 
     fn call(name: &str, client: Client) -> Failover {
         let method = METHODS.iter().find(|method| method.name == name).expect("a method");
-        Failover { method, client, has_deadline: true }
+        Failover { method, client, has_deadline: true, requires_leader: false }
     }
 
     #[test]
@@ -158,6 +161,8 @@ mod tests {
             ("Put", Client::Json, Error::NotReady, Unavailable),
             ("Range", Client::Go, Error::NotReady, Unavailable),
             ("RangeStream", Client::Go, Error::NotReady, Unavailable),
+            ("Put", Client::Go, RequestError::NoLeader.into(), DeadlineExceeded),
+            ("Put", Client::Go, RequestError::LeaderChanged.into(), Unavailable),
             ("Put", Client::Go, stopped, Unavailable),
             ("Put", Client::Go, RequestError::Timeout.into(), Unavailable),
             ("Put", Client::Go, RequestError::ConnectionLost.into(), Unavailable),
@@ -169,6 +174,12 @@ mod tests {
             let found = (status.code(), status.message());
             assert_eq!(found, (code, reason.message()), "{name} {client:?}");
         }
+    }
+
+    #[test]
+    fn call_that_requires_a_leader_gets_etcds_error() {
+        let call = Failover { requires_leader: true, ..call("Put", Client::Go) };
+        assert!(call.adapted(to_status(RequestError::NoLeader)).is_none());
     }
 
     #[test]

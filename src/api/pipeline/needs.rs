@@ -26,6 +26,10 @@ pub(super) enum Needs {
     Membership,
     /// The call needs only the local store, which may be somewhat stale.
     Data,
+    /// The call needs a local store that follows the cluster's.
+    Changes,
+    /// The call needs the leader, but no commit and no local disk.
+    Leader,
     Quorum,
 }
 
@@ -38,7 +42,7 @@ impl Needs {
         let of_read = |is_serializable| if is_serializable { Self::Data } else { Self::Quorum };
         Ok(match method.name {
             _ if method.is(OWN) => Self::ThisMember,
-            "Watch" => Self::Data,
+            "Watch" => Self::Changes,
             "Range" | "RangeStream" => {
                 let range: pb::RangeRequest = decode(peek(request).await?)?;
                 if range.key == HEALTH_KEY && range.range_end.is_empty() && !range.serializable {
@@ -56,7 +60,7 @@ impl Needs {
                 let pb::MemberListRequest { linearizable } = decode(peek(request).await?)?;
                 if linearizable { Self::Quorum } else { Self::Membership }
             }
-            "LeaseKeepAlive" => Self::Quorum,
+            "LeaseKeepAlive" => Self::Leader,
             _ => peek(request).await.map(|_| Self::Quorum)?,
         })
     }

@@ -152,7 +152,9 @@ impl Multiplexer {
             Some(_) => Client::Go,
             None => Client::Grpc,
         };
-        let failover = Failover { method, client, has_deadline: timeout.is_some() };
+        let requires_leader = requires_leader(request.headers());
+        let failover =
+            Failover { method, client, has_deadline: timeout.is_some(), requires_leader };
         let arrival = connection.map_or_default(|known| known.goaway.arrival());
         let is_surplus = method.service == WATCH
             && connection.is_some_and(|known| !known.has_room_for_watches());
@@ -264,7 +266,7 @@ impl Shared {
             }),
             method: failover.method,
             needs: Needs::of(failover.method, request).await?,
-            requires_leader: requires_leader(request.headers()),
+            requires_leader: failover.requires_leader,
             timeout,
             fails_over: retry != Retry::Never,
         };
@@ -307,9 +309,9 @@ impl Shared {
             None if failover.client == Client::Json => {
                 // As in etcd, a certificate does not identify a user at the JSON gateway.
                 let connection = connection.cloned().map(ClientConnection::anonymous);
-                self.answer(failover.method, request, connection.as_ref())
+                self.answer(failover, request, connection.as_ref())
             }
-            None => self.answer(failover.method, request, connection),
+            None => self.answer(failover, request, connection),
         };
         MultiplexFuture::new(answer, Some(observer), Some(failover), timeout)
     }
@@ -330,14 +332,13 @@ impl Shared {
 
     fn answer(
         &self,
-        method: &Method,
+        Failover { method, requires_leader, .. }: Failover,
         request: Request<Body>,
         connection: Option<&ClientConnection>,
     ) -> Answer {
         let Some(handler) = method.handler else {
             return Answer::routed(&self.services, request, connection);
         };
-        let requires_leader = requires_leader(request.headers());
         let call = Call::new(Arc::clone(&self.context), &request, connection, requires_leader);
         Answer::Handler(handler(call, request.into_body()))
     }

@@ -38,7 +38,7 @@ async fn health_watch_reports_changes_until_shutdown_on_the_client_and_peer_port
         assert_eq!(first.status(), ServingStatus::Serving);
         let first = unknown.next().await.expect("goes on").expect("no error");
         assert_eq!(first.status(), ServingStatus::ServiceUnknown);
-        node.status.send_modify(|status| Arc::make_mut(status).ready = false);
+        node.status.send_modify(|status| Arc::make_mut(status).disk_hung = true);
         let second = verdicts.next().await.expect("goes on").expect("no error");
         assert_eq!(second.status(), ServingStatus::NotServing);
         assert!(futures_util::FutureExt::now_or_never(unknown.next()).is_none(), "it stays open");

@@ -83,11 +83,7 @@ impl TestServer {
     }
 
     fn become_unready(&self, change: fn(&mut node::Status)) {
-        self.status.send_modify(|status| {
-            let status = Arc::make_mut(status);
-            status.ready = false;
-            change(status);
-        });
+        self.status.send_modify(|status| change(Arc::make_mut(status)));
     }
 }
 
@@ -111,7 +107,6 @@ async fn member(leads: bool) -> TestServer {
     status.send_replace(Arc::new(node::Status {
         role: if leads { Role::Leader } else { Role::PreCandidate },
         leader: leads.then_some(id),
-        ready: leads,
         leader_confirmed: leads,
         ..node::Status::leading(id)
     }));

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use crate::handlers::Server;
 use crate::net::tls::Port;
 use crate::node::status::conditions::Conditions;
-use crate::node::{Status, clock};
+use crate::node::{Obstacle, Status, clock};
 use crate::os::timer::sleep_aligned;
 use crate::start::security::Security;
 use crate::telemetry::condition_log::{ConditionLog, Line};
@@ -114,6 +114,7 @@ impl Undialled {
 struct Logs {
     disk_hung: ConditionLog,
     commit_stalled: ConditionLog,
+    behind: ConditionLog,
     tasks: BTreeMap<Task, ConditionLog>,
 }
 
@@ -133,6 +134,14 @@ impl Logs {
                  run `raft-node doctor`"
             ),
             Some(Line::Ended) if status.leader.is_some() => info!("entries are committed again"),
+            Some(Line::Ended) | None => {}
+        }
+        match self.behind.observe(status.obstacle() == Some(Obstacle::Behind), now) {
+            Some(Line::Holds) => warn!(
+                "this member is behind the leader by more than the request timeout, so it is not \
+                 ready: check its disk and CPU, and that large packets reach it"
+            ),
+            Some(Line::Ended) if status.is_ready() => info!("this member has caught up"),
             Some(Line::Ended) | None => {}
         }
     }

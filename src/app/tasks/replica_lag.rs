@@ -49,7 +49,7 @@ pub(crate) fn start(runtime: &Runtime, config: &Config, handle: &Handle, reach: 
     runtime.spawn(async move {
         let mut changes = handle.watch_status();
         let mut knows_role =
-            changes.wait_for(|status| status.replica || status.ready).await.is_ok();
+            changes.wait_for(|status| status.replica || status.is_ready()).await.is_ok();
         while knows_role {
             let has_work = handle.status().replica || recorded.is_some();
             if let Some(disk) = has_work.then(&open).flatten() {

@@ -192,7 +192,7 @@ impl Server {
     /// A member that cannot serve and knows no users yet answers anyone, as its `/status` does. It
     /// does not wait for the setup of `root`, because that wait would last as long as a rebuild.
     pub(crate) async fn authorize_status(&self, caller: &Caller) -> Result<(), Error> {
-        if self.handle.auth().revision().is_none() && self.is_in_transient_state() {
+        if self.handle.auth().revision().is_none() && self.diverts_calls() {
             return Ok(());
         }
         self.authorize(caller, Access::Anything).await.map(drop)

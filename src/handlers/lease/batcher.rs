@@ -218,7 +218,7 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
         let calls = shared.calls.as_ref().ok_or(RequestError::NotLeader)?;
         // Confirm the leader's term only if this member is ready. A member that is not ready may
         // have lost its disk, and forgotten a later term.
-        let term = if status.ready { status.term } else { Term(0) };
+        let term = if status.is_ready() { status.term } else { Term(0) };
         calls.lease_times(term, leader, requests).await
     };
     tokio::select! {

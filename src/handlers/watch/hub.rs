@@ -12,6 +12,7 @@ use crate::node::{Handle, RequestError};
 use crate::os::sync::MutexExt;
 use crate::os::timer::next_multiple;
 
+use super::super::availability::standstill;
 use super::super::health::is_leaderless;
 use super::super::{ConnectionId, Error};
 use super::WatchLimits;
@@ -25,7 +26,7 @@ use super::watcher::Watcher;
 /// connection.
 const STREAMS_MAX: usize = 1 << 17;
 
-/// How often the hub checks whether the member is stopping, has halted, or knows no leader.
+/// How often the hub checks whether the member is stopping, misses changes, or knows no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The poll interval while no watch stream is open, in place of [`POLL_INTERVAL`].
@@ -186,10 +187,8 @@ impl Hub {
         let mut state = self.shared.state.locked();
         let ends_all = if state.is_stopping {
             Some(RequestError::Stopped.into())
-        } else if status.halted_before.is_some() {
-            Some(RequestError::ApplyHalted.into())
         } else {
-            self.handle().is_stale().then_some(Error::ReplicaStale)
+            standstill(&status)
         };
         let end = |stream: &Stream| {
             let lacks_leader = leaderless && stream.requires_leader;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::node::status::Status;
+use crate::node::status::readiness::Circumstances;
 use crate::raft::Role;
 use crate::storage::Disk;
 use crate::telemetry::metrics::mirror;
@@ -38,10 +39,6 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let seen = self.engine.seen();
         let (disk_hung, commit_stalled) = (self.engine.disk_hung(), self.engine.commit_stalled());
         let can_commit = !disk_hung && !commit_stalled;
-        let halted_before = self.engine.halted_before();
-        let shutting_down = self.engine.stopping();
-        let applied_at_start = self.engine.caught_up();
-        let lacks_data = self.engine.lacks_data();
         let (node_id, config) = (self.identity.node_id, raft.membership());
         // A node that joins has no configuration yet.
         let learner = config.learners.contains(&node_id) || config.voters.is_empty();
@@ -61,24 +58,20 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             match_indexes: Arc::clone(&self.match_indexes),
             proposals_pending: self.engine.proposals_pending(),
             alive: true,
-            ready: seen.leader.is_some()
-                && applied_at_start
-                && !shutting_down
-                && can_commit
-                && halted_before.is_none()
-                && !lacks_data
-                && (replica || !learner),
+            has_lost_leader: self.engine.has_lost_leader(),
+            lag: self.engine.lag(),
+            circumstances: Circumstances::default(),
             leader_confirmed: seen.role == Role::Leader
                 && can_commit
                 && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
-            applied_at_start,
-            lacks_data,
+            applied_at_start: self.engine.caught_up(),
+            lacks_data: self.engine.lacks_data(),
             is_intact: self.engine.is_intact(),
             disk_stalled: self.engine.disk_stalled(),
             disk_hung,
             commit_stalled,
-            halted_before,
-            shutting_down,
+            halted_before: self.engine.halted_before(),
+            shutting_down: self.engine.stopping(),
             learner,
             replica,
             removed: last.removed,

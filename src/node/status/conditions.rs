@@ -29,6 +29,8 @@ pub(crate) struct Conditions {
     pub(crate) disk_stalled: bool,
     pub(crate) disk_hung: bool,
     pub(crate) commit_stalled: bool,
+    /// Why the member is not ready, as a predicate for its name.
+    pub(crate) obstacle: Option<String>,
     pub(crate) disk_damaged: bool,
     pub(crate) lacks_data: bool,
     /// The member's directory holds the cluster's data, even if the member is not yet allowed to

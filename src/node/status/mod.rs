@@ -6,6 +6,7 @@ pub(crate) mod leader_changes;
 pub(crate) mod load;
 pub(crate) mod log_terms;
 pub(crate) mod members;
+pub(crate) mod readiness;
 pub(crate) mod report;
 pub(crate) mod timeline;
 pub(crate) mod timeouts;
@@ -17,6 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::raft::{Index, NodeId, Role, Term};
+
+use readiness::Circumstances;
 
 /// The match index of each follower: the last index at which its log is known to equal the
 /// leader's.
@@ -66,9 +69,12 @@ pub struct Status {
     pub proposals_pending: usize,
     /// The member's event loop runs. The disk is left out, because a restart would not help it.
     pub alive: bool,
-    /// A write that is sent to the member could be committed, unless space is short. The member is
-    /// a voter or a replica, and has applied all entries committed before it started.
-    pub ready: bool,
+    /// The member has known no leader for longer than an election takes.
+    pub has_lost_leader: bool,
+    /// How far the member's store is behind the leader's commit index.
+    pub lag: Lag,
+    /// What else decides whether the member [is ready](Self::is_ready).
+    pub circumstances: Circumstances,
     /// The member leads, can commit, and has had contact with a quorum within an election timeout.
     pub leader_confirmed: bool,
     /// The member has applied all entries committed before it started.
@@ -82,7 +88,7 @@ pub struct Status {
     pub disk_stalled: bool,
     /// The disk has completed no write for so long that requests time out.
     pub disk_hung: bool,
-    /// There is a leader, but entries have waited for so long that requests time out.
+    /// There is a leader, but its entries have waited for so long that requests time out.
     pub commit_stalled: bool,
     /// The index of an entry that this version does not understand, if the state machine has halted
     /// before such an entry.
@@ -154,12 +160,12 @@ impl Status {
     pub(super) fn is_urgent_since(&self, last: &Self) -> bool {
         let urgent = |status: &Self| {
             let Self { role, term, leader, leader_confirmed, learner, removed, .. } = *status;
-            let Self { alive, ready, applied_at_start, .. } = *status;
+            let Self { alive, applied_at_start, has_lost_leader, lag, .. } = *status;
             let Self { disk_stalled, disk_hung, commit_stalled, .. } = *status;
             let Self { halted_before, shutting_down, lacks_data, replica, .. } = *status;
             let raft = (role, term, leader, leader_confirmed, learner, replica, removed);
-            let process = (alive, ready, applied_at_start, disk_stalled, disk_hung, commit_stalled);
-            (raft, process, halted_before, shutting_down, lacks_data)
+            let process = (alive, applied_at_start, disk_stalled, disk_hung, commit_stalled);
+            (raft, process, halted_before, shutting_down, lacks_data, has_lost_leader, lag)
         };
         urgent(self) != urgent(last)
     }
@@ -194,7 +200,9 @@ impl Status {
             match_indexes: MatchIndexes::default(),
             proposals_pending: 0,
             alive: true,
-            ready: true,
+            has_lost_leader: false,
+            lag: Lag::Small,
+            circumstances: Circumstances::default(),
             leader_confirmed: true,
             applied_at_start: true,
             lacks_data: false,
@@ -234,7 +242,7 @@ mod tests {
         assert!(!seen.has_changed().expect("the channel is open"));
         for urgent in [
             Status { leader: None, ..written.clone() },
-            Status { ready: false, ..written.clone() },
+            Status { lag: Lag::Behind, ..written.clone() },
             Status { shutting_down: true, ..written },
         ] {
             urgent.publish(&published);

@@ -129,7 +129,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
     let local_status = admin.server.handle().status();
     let facts = facts(admin.server.handle(), &admin.overview, &view);
     let readiness = |other: &MemberView| match other.member.id {
-        id if id == view.by => Some(local_status.ready),
+        id if id == view.by => Some(local_status.is_ready()),
         id => admin.overview.report_since(id, asked_at).map(|report| report.ready),
     };
     let diagnosis = Diagnosis {

@@ -1,5 +1,4 @@
-//! Forwards calls to a ready voter while this member is in a transient state, such as starting,
-//! joining or being rebuilt (ADR 51).
+//! Forwards calls to a ready voter while this member is not ready (ADR 51).
 //!
 //! The calls share one tunnel to the voter's client port, so the voter authenticates, counts and
 //! logs them like direct calls. The [`Forwarder`] watches the voter's health, and looks for another
@@ -132,7 +131,7 @@ impl Forwarder {
         loop {
             drop(self.state.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
             let recovered = async {
-                while server.is_in_transient_state() {
+                while server.diverts_calls() {
                     sleep(POLL_INTERVAL).await;
                 }
             };

@@ -78,7 +78,7 @@ impl Voters {
             let json = metadata.get_bin(CONDITIONS_KEY).and_then(|json| json.to_bytes().ok());
             let conditions = json.and_then(|json| serde_json::from_slice::<Conditions>(&json).ok());
             let rank = conditions.unwrap_or_default().rank;
-            Some(Voter { id: peer.id, is_ready: report.ready && report.alive, rank })
+            Some(Voter { id: peer.id, is_ready: report.ready, rank })
         });
         join_all(polls).await.into_iter().flatten().collect()
     }
@@ -144,7 +144,7 @@ async fn request_leadership_when_due(
             elapsed: now - std::mem::replace(&mut observed_at, now),
             term: status.term,
             leads: status.leader_confirmed,
-            is_ready: status.ready && status.alive && !status.disk_stalled && !status.learner,
+            is_ready: status.is_ready() && !status.disk_stalled && !status.learner,
             transfers: leadership.transfers(),
             was_outranked: leadership.was_outranked(),
         });

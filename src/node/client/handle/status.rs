@@ -5,29 +5,33 @@ use std::sync::{Arc, MutexGuard};
 use tokio::sync::watch;
 
 use crate::node::status::conditions::Conditions;
+use crate::node::status::readiness::Circumstances;
 use crate::node::status::{MemberReport, Status};
 use crate::os::sync::MutexExt;
 
 use super::Handle;
 
 impl<S> Handle<S> {
-    /// The latest status.
+    /// The latest status, with the facts that the driver does not know.
     pub fn status(&self) -> Arc<Status> {
         let status = Arc::clone(&self.status.borrow());
-        if status.alive && !self.watchdog.is_fresh() {
-            // The driver hangs, so the status that it last published is stale.
-            return Arc::new(Status {
-                alive: false,
-                ready: false,
-                leader_confirmed: false,
-                ..(*status).clone()
-            });
+        // A driver that hangs publishes nothing.
+        let is_frozen = !self.watchdog.is_fresh();
+        let circumstances = Circumstances {
+            is_stale: status.replica && self.is_stale(),
+            is_draining: self.is_draining(),
+            is_corrupt: self.figures.is_corrupt(status.node_id.get()),
+            awaits_authentication: self.awaits_authentication(),
+        };
+        if !is_frozen && circumstances == Circumstances::default() {
+            return status;
         }
-        let refuses_writes = || self.figures.forbids_changes() || status.replica && self.is_stale();
-        if status.ready && (refuses_writes() || self.awaits_authentication()) {
-            return Arc::new(Status { ready: false, ..(*status).clone() });
-        }
-        status
+        Arc::new(Status {
+            alive: status.alive && !is_frozen,
+            leader_confirmed: status.leader_confirmed && !is_frozen,
+            circumstances,
+            ..(*status).clone()
+        })
     }
 
     /// Whether the member serves clients only while authentication is on.
@@ -64,7 +68,7 @@ impl<S> Handle<S> {
             data_bytes: level.sizes.used,
             quota_bytes: level.quota_bytes,
             alive: status.alive,
-            ready: status.ready,
+            ready: status.is_ready(),
             leader_confirmed: status.leader_confirmed,
             shutting_down: status.shutting_down,
             events: self.timeline.events(),
@@ -76,6 +80,7 @@ impl<S> Handle<S> {
                 disk_stalled: status.disk_stalled,
                 disk_hung: status.disk_hung,
                 commit_stalled: status.commit_stalled,
+                obstacle: status.obstacle().map(|obstacle| obstacle.to_string()),
                 lacks_data: status.lacks_data,
                 is_intact: status.is_intact,
                 halted_before: status.halted_before.map(|index| index.0),
