@@ -50,6 +50,7 @@ pub(super) const ALL: &[Card] = &[
     MEMBER_DOWN,
     MEMBER_STOPPED,
     REBUILDING,
+    NOT_READY,
     LAGGING,
     REPLICA,
     REPLICA_STOPPED,
@@ -100,7 +101,7 @@ pub(super) const NO_COMMIT: Card = Card {
     kind: "no-commit",
     severity: Severity::Critical,
     title: "There is a leader, but nothing is committed",
-    effect: "Writes time out at that member. Reads may still succeed.",
+    effect: "No member is ready. Writes and linearizable reads are refused.",
     remedy: "Too few voters take the leader's entries. Start any member that is down, and follow \
              the other advice. Without other advice, check that large packets pass between the \
              members.",
@@ -346,7 +347,7 @@ pub(super) const DISK_HUNG: Card = Card {
     kind: "disk-hung",
     severity: Severity::Critical,
     title: "A disk takes no writes",
-    effect: "Writes time out at that member, and the member counts in no quorum.",
+    effect: "That member counts in no quorum, and forwards its clients' calls or refuses them.",
     remedy: "Check whether that member's volume is frozen, detached or read-only, and read the \
              kernel's log. Once a hung disk answers, the member recovers by itself. If the disk is \
              lost, start the member on an empty one.",
@@ -395,6 +396,17 @@ pub(super) const REBUILDING: Card = Card {
              stop no member meanwhile.",
     command: Some("raft-node health --cluster"),
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
+};
+
+pub(super) const NOT_READY: Card = Card {
+    kind: "not-ready",
+    severity: Severity::Warning,
+    title: "A member is not ready",
+    effect: "That member forwards its clients' calls to a ready voter, or refuses them.",
+    remedy: "After a restart or a partition, wait. Otherwise check the disk, CPU and network of \
+             that member, and that large packets reach it.",
+    command: Some("raft-node health --cluster"),
+    manual: "docs/operations.md#health",
 };
 
 pub(super) const LAGGING: Card = Card {

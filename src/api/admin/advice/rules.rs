@@ -13,7 +13,7 @@ use crate::raft::NodeId;
 use crate::telemetry::metrics::{ArchiveReport, Task};
 
 use super::cards::{self, Card};
-use super::{Advice, Finding};
+use super::{Advice, Finding, Severity};
 
 const QUOTA_PERCENT: u64 = 80;
 /// A quota counts as equal to the largest if it reaches this percentage of it. Quotas derived from
@@ -105,6 +105,7 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
         advisor.archive(view, report);
         advisor.tasks(view.member.id.get(), report);
     }
+    advisor.readiness();
     advisor.advice.sort_by_key(|advice| advice.severity);
     advisor.advice
 }
@@ -288,17 +289,29 @@ impl Advisor<'_> {
         }
     }
 
+    /// Names each member that should be ready and is not, unless graver advice gives the cause.
+    fn readiness(&mut self) {
+        if self.advice.iter().any(|advice| advice.severity == Severity::Critical) {
+            return;
+        }
+        for (view, MemberReport { conditions, .. }) in self.facts.reports() {
+            let serves_clients = view.member.replica || !view.member.learner;
+            if let Some(obstacle) = &conditions.obstacle
+                && serves_clients
+                && !conditions.is_empty()
+            {
+                self.find(&cards::NOT_READY, view.member.id.get(), obstacle);
+            }
+        }
+    }
+
     fn progress(&mut self, view: &MemberView, report: &MemberReport) {
         let id = view.member.id.get();
         if let Some(index) = report.conditions.halted_before {
             return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
         }
         if report.conditions.commit_stalled {
-            self.find(
-                &cards::NO_COMMIT,
-                id,
-                "has entries that have waited for the request timeout",
-            );
+            self.find(&cards::NO_COMMIT, id, "has seen no commit for the request timeout");
         }
         let card = match (report.conditions.is_empty(), report.conditions.snapshot_bytes > 0) {
             (true, _) => &cards::REBUILDING,

@@ -102,6 +102,22 @@ fn each_advice_rule_fires_exactly_at_its_threshold() {
 }
 
 #[test]
+fn advice_names_a_member_that_is_not_ready_unless_it_is_a_learner_or_the_cause_has_advice() {
+    let of = |is_learner, is_hung| {
+        kinds(&[2, 3], |members| {
+            members[1].member.learner = is_learner;
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            conditions.obstacle = Some("is behind".to_owned());
+            conditions.disk_hung = is_hung;
+        })
+    };
+    assert_eq!(
+        [of(false, false), of(true, false), of(false, true)],
+        ["not-ready", "", "disk-hung"]
+    );
+}
+
+#[test]
 fn advice_reports_an_overdue_archive_upload_seen_by_a_ready_follower() {
     let with_lag = |lag_ms, ready| {
         with_report(|report| {
