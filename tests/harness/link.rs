@@ -20,6 +20,9 @@ use tokio::time::Instant;
 const PIECE_BYTES: usize = 16 << 10;
 const PIECES_MAX: usize = 256;
 
+/// The largest piece that passes a [`Way::Narrow`].
+const NARROW_BYTES: usize = 8 << 10;
+
 /// The behaviour of one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
@@ -28,6 +31,9 @@ pub enum Way {
     /// Forwards nothing and reports no error, like a network that drops every packet. Data sent
     /// meanwhile arrives later, as if retransmitted by TCP.
     Silent,
+    /// Forwards small messages at once. A large one blocks its connection, as on a path whose MTU
+    /// is smaller than its ends assume.
+    Narrow,
 }
 
 /// The state of a link.
@@ -90,6 +96,13 @@ impl Net {
     pub fn cut(&self, id: u64) {
         for pair in self.of(id) {
             self.links[&pair].state.send_modify(|state| state.cut = true);
+        }
+    }
+
+    /// Ends every [`Self::cut`], and keeps the ways of the links.
+    pub fn reconnect(&self) {
+        for link in self.links.values() {
+            link.state.send_modify(|state| state.cut = false);
         }
     }
 
@@ -199,7 +212,7 @@ async fn pump(
     };
     let writer = async {
         while let Some((since, piece)) = in_flight.recv().await {
-            let Ok(delay) = wait_until_open(&mut state, way).await else {
+            let Ok(delay) = wait_until_open(&mut state, way, piece.len()).await else {
                 return;
             };
             tokio::time::sleep_until(since + delay).await;
@@ -216,14 +229,17 @@ async fn pump(
     }
 }
 
-/// Waits until this direction is open, and returns its delay.
+/// Waits until this direction is open for a piece of `bytes`, and returns its delay.
 async fn wait_until_open(
     state: &mut watch::Receiver<State>,
     way: fn(&State) -> Way,
+    bytes: usize,
 ) -> Result<Duration, watch::error::RecvError> {
-    let open = state.wait_for(|state| way(state) != Way::Silent).await?;
-    match way(&open) {
-        Way::Open(delay) => Ok(delay),
-        Way::Silent => unreachable!("`wait_for` returns only when the link is open"),
-    }
+    let delay = |state: &State| match way(state) {
+        Way::Open(delay) => Some(delay),
+        Way::Narrow => (bytes <= NARROW_BYTES).then_some(Duration::ZERO),
+        Way::Silent => None,
+    };
+    let open = state.wait_for(|state| delay(state).is_some()).await?;
+    Ok(delay(&open).expect("`wait_for` returns only when the link is open"))
 }

@@ -4,6 +4,7 @@
 mod console;
 mod contacts;
 mod elections;
+mod hung_disks;
 mod idle;
 mod leases;
 mod membership;
@@ -36,6 +37,9 @@ fn main() {
         contacts::followers_stay_in_contact_while_idle,
         contacts::leader_reports_match_index_of_dead_follower,
         elections::a_host_that_stalls_causes_no_election,
+        hung_disks::keep_alives_go_on_at_a_leader_or_a_follower_whose_disk_hangs needs "root",
+        hung_disks::freezing_all_idle_disks_costs_no_lease_and_no_election needs "root",
+        hung_disks::watch_and_wait_for_a_lock_leave_a_member_whose_disk_hangs needs "root",
         idle::idle_cluster_stays_within_its_limit_of_peer_messages_per_second,
         leases::lease_survives_failover_and_expires_without_keep_alive,
         leases::thawed_leader_revokes_no_lease_renewed_at_successor,

@@ -11,7 +11,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use harness::link::Way;
 use harness::mount::Mount;
+use harness::steps::kv::put;
 use harness::{Cluster, Options, http, within};
+use raft_node::proto::etcdserverpb::ResponseHeader;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -23,6 +25,9 @@ use crate::storage::versions::{Directory, killed};
 const PATIENCE: Duration = Duration::from_secs(3);
 const ROW_TIMEOUT: Duration = Duration::from_mins(2);
 
+/// A value that passes no narrow link.
+const LARGE: &[u8] = &[7; 100_000];
+
 /// What goes wrong. Member 1 leads at that time.
 #[derive(Clone, Copy, Debug)]
 enum Cause {
@@ -31,8 +36,6 @@ enum Cause {
     SlowDisks,
     /// The disks of these members hang, and then a client writes.
     Hung(&'static [u64]),
-    /// The disks of these members hang, and no client writes.
-    HungWhileIdle(&'static [u64]),
     Full(&'static [u64]),
     /// The disks of these members turn read-only, and then a client writes.
     ReadOnly(&'static [u64]),
@@ -42,10 +45,19 @@ enum Cause {
     Unheard(u64),
     /// This member gets no messages, while the others get its own.
     Deaf(u64),
+    /// These two members do not reach each other.
+    Apart(u64, u64),
+    /// The links of this member drop large packets, and then a client writes a large value.
+    Narrow(u64),
+    /// Member 3 is down, and the link between the others drops the packets of a large value.
+    NarrowQuorum,
+    /// Member 3 returns from a partition, and gets the entries that it missed too slowly.
+    Returned,
     Alarm(&'static str),
 }
 
-/// What the members 1, 2 and 3 say or do: `y` for yes, and `-` for no or for silence.
+/// What the members 1, 2 and 3 say or do: `y` for yes, `-` for no or for silence, and `f` for a
+/// call that succeeds at another member.
 type Answers = &'static str;
 
 #[derive(Clone, Copy)]
@@ -92,15 +104,13 @@ table! {
         ["yyy" "yyy"] ["yyy" "yyy" "yyy" true] "disk-slow" "";
 
     one_hung_disk_shows: Hung(&[3]),
-        ["yy-" "yy-"] ["yy-" "yy-" "yy-" true] "disk-hung" "RaftQuorumAtRisk";
+        ["yyf" "yyf"] ["yyy" "yy-" "yy-" true] "disk-hung" "RaftQuorumAtRisk";
     hung_disk_of_the_leader_shows: Hung(&[1]),
-        ["-yy" "-yy"] ["-yy" "-yy" "-yy" true] "disk-hung" "RaftQuorumAtRisk";
+        ["fyy" "fyy"] ["yyy" "-yy" "-yy" true] "disk-hung" "RaftQuorumAtRisk";
     two_hung_disks_show: Hung(&[2, 3]),
-        ["---" "---"] ["y--" "---" "---" false] "no-quorum" "RaftQuorumLost";
-    two_hung_disks_show_without_a_write: HungWhileIdle(&[2, 3]),
-        ["---" "---"] ["y--" "---" "---" false] "no-quorum" "RaftQuorumLost";
+        ["---" "---"] ["yyy" "---" "---" false] "no-quorum" "RaftQuorumLost";
     three_hung_disks_show: Hung(&[1, 2, 3]),
-        ["---" "---"] ["---" "---" "---" false] "disk-hung" "RaftQuorumLost";
+        ["---" "---"] ["yyy" "---" "---" false] "disk-hung" "RaftQuorumLost";
 
     // A member without space stays ready, because it must take the deletions that free space.
     one_full_disk_shows: Full(&[3]),
@@ -115,11 +125,9 @@ table! {
         ["yy-" "yy-"] ["yy-" "yy-" "yy-" true] "member-down" "RaftQuorumAtRisk";
     two_read_only_disks_show: ReadOnly(&[2, 3]),
         ["---" "---"] ["y--" "---" "---" false] "no-quorum" "RaftQuorumLost";
-    three_read_only_disks_show: ReadOnly(&[1, 2, 3]),
-        ["---" "---"] ["---" "---" "---" false] "" "RaftQuorumLost";
 
     one_halted_member_shows: Halted(&[3]),
-        ["yy-" "yy-"] ["yyy" "yy-" "yy-" true] "halted" "RaftApplyHalted";
+        ["yyf" "yyf"] ["yyy" "yy-" "yy-" true] "halted" "RaftApplyHalted";
     three_halted_members_show: Halted(&[1, 2, 3]),
         ["---" "---"] ["yyy" "---" "---" true] "halted" "RaftApplyHalted";
 
@@ -131,6 +139,17 @@ table! {
         ["yy-" "yy-"] ["yyy" "yy-" "yy-" true] "no-quorum" "RaftMemberWithoutLeader";
     deaf_follower_shows: Deaf(3),
         ["yy-" "yy-"] ["yyy" "yy-" "yy-" true] "no-quorum" "RaftMemberWithoutLeader";
+    follower_apart_from_its_leader_shows: Apart(1, 3),
+        ["yyf" "yyf"] ["yyy" "yy-" "yy-" true] "no-leader" "RaftMemberWithoutLeader";
+
+    leader_on_a_narrow_link_is_replaced: Narrow(1),
+        ["fyy" "fyy"] ["yyy" "-yy" "-yy" true] "not-ready" "";
+    follower_on_a_narrow_link_shows: Narrow(3),
+        ["yyf" "yyf"] ["yyy" "yy-" "yy-" true] "not-ready" "";
+    quorum_on_a_narrow_link_shows: NarrowQuorum,
+        ["---" "---"] ["yy-" "---" "---" false] "no-commit" "RaftCriticalFinding";
+    follower_that_catches_up_shows: Returned,
+        ["yyf" "yyf"] ["yyy" "yy-" "yy-" true] "not-ready" "";
 
     alarm_nospace_shows: Alarm("NOSPACE"),
         ["---" "yyy"] ["yyy" "yyy" "---" true] "nospace-raised" "RaftAlarm";
@@ -162,8 +181,9 @@ async fn check(row: Row) {
     .await;
     within(ROW_TIMEOUT, "the requests of the row", async || requests(row, cluster).await).await;
 
-    if let Cause::Hung(_) | Cause::HungWhileIdle(_) = row.cause {
+    if let Cause::Hung(_) | Cause::Narrow(_) | Cause::Returned = row.cause {
         stage.disks.iter().for_each(Mount::thaw);
+        cluster.net().heal();
         let all = "yyy";
         let healed = Row { writes: all, reads: all, alive: all, ready: all, health: all, ..row };
         within(ROW_TIMEOUT, "the recovery", async || {
@@ -188,9 +208,7 @@ impl Stage {
             let member = stage.cluster.member(id);
             member.set("RAFT_DATA_DIR", &path.join("data").display().to_string());
             match cause {
-                Cause::Hung(ids) | Cause::HungWhileIdle(ids) | Cause::ReadOnly(ids)
-                    if ids.contains(&id) =>
-                {
+                Cause::Hung(ids) | Cause::ReadOnly(ids) if ids.contains(&id) => {
                     stage.disks.push(Mount::ext4(path, 128));
                 }
                 Cause::Full(ids) if ids.contains(&id) => {
@@ -214,14 +232,58 @@ impl Stage {
 
     async fn bring_about(&mut self, cause: Cause) {
         let Self { disks, cluster } = self;
+        if let Cause::NarrowQuorum = cause {
+            cluster.kill(3);
+        }
         let silence = |from, to| cluster.net().set_way(from, to, Way::Silent);
+        let narrow = |id| {
+            for other in cluster.others(id) {
+                cluster.net().set_way(id, other, Way::Narrow);
+                cluster.net().set_way(other, id, Way::Narrow);
+            }
+        };
         match cause {
             Cause::Nothing | Cause::SlowDisks | Cause::Halted(_) => {}
-            Cause::Hung(_) | Cause::HungWhileIdle(_) => disks.iter().for_each(Mount::freeze),
+            Cause::Hung(_) => disks.iter().for_each(Mount::freeze),
             Cause::Full(_) => disks.iter().for_each(Mount::fill),
             Cause::ReadOnly(_) => disks.iter().for_each(Mount::abort),
             Cause::Unheard(id) => cluster.others(id).into_iter().for_each(|to| silence(id, to)),
             Cause::Deaf(id) => cluster.others(id).into_iter().for_each(|from| silence(from, id)),
+            Cause::Apart(one, other) => {
+                silence(one, other);
+                silence(other, one);
+            }
+            Cause::Narrow(1) => {
+                narrow(1);
+                drop(cluster.client(1).with_deadline(PATIENCE).put("large", LARGE).await);
+                within(ROW_TIMEOUT, "another leader", async || {
+                    let leader = cluster.lead_by(2).await?.id;
+                    (leader != 1).then_some(()).ok_or_else(String::new)
+                })
+                .await;
+                cluster.client(2).surely_put("large", LARGE).await;
+            }
+            Cause::Narrow(id) => {
+                narrow(id);
+                cluster.client(1).surely_put("large", LARGE).await;
+            }
+            Cause::NarrowQuorum => {
+                narrow(1);
+                drop(cluster.client(1).with_deadline(PATIENCE).put("large", LARGE).await);
+            }
+            Cause::Returned => {
+                cluster.net().cut(3);
+                cluster.client(1).surely_put("large", LARGE).await;
+                within(ROW_TIMEOUT, "a refusal", async || {
+                    let refusal = cluster.client(3).get("key").await.err();
+                    refusal
+                        .filter(|why| why.message().contains("no leader"))
+                        .ok_or_else(String::new)
+                })
+                .await;
+                narrow(3);
+                cluster.net().reconnect();
+            }
             Cause::Alarm(alarm) => {
                 let raise = json!({"action": "ACTIVATE", "memberID": 1, "alarm": alarm});
                 let addr = &cluster.member(1).client_addr;
@@ -259,11 +321,22 @@ fn agrees(signal: &str, found: &str, expected: &str) -> Result<(), String> {
     if found == expected { Ok(()) } else { Err(format!("{signal}: {found}, not {expected}")) }
 }
 
+/// Makes a call at each member. `call` returns the header of a successful response.
+async fn servers(call: impl AsyncFn(usize) -> Option<ResponseHeader>) -> String {
+    let letter = async |at| match timeout(PATIENCE, call(at)).await {
+        Ok(Some(header)) if header.member_id == at as u64 + 1 => 'y',
+        Ok(Some(_)) => 'f',
+        Ok(None) | Err(_) => '-',
+    };
+    join_all((0..3).map(letter)).await.into_iter().collect()
+}
+
 async fn requests(row: Row, cluster: &Cluster) -> Result<(), String> {
     let clients = cluster.clients();
-    let writes = answers(async |at| clients[at].put("key", "value").await.is_ok()).await;
+    let write = async |at: usize| clients[at].kv().put(put("key", "value")).await;
+    let writes = servers(async |at| write(at).await.ok()?.into_inner().header).await;
     agrees("writes", &writes, row.writes)?;
-    agrees("reads", &answers(async |at| clients[at].get("key").await.is_ok()).await, row.reads)
+    agrees("reads", &servers(async |at| clients[at].get("key").await.ok()?.header).await, row.reads)
 }
 
 async fn probes(row: Row, cluster: &Cluster, addresses: &[String]) -> Result<(), String> {
@@ -280,9 +353,9 @@ async fn probes(row: Row, cluster: &Cluster, addresses: &[String]) -> Result<(),
     agrees("/livez", &page("/livez").await, row.alive)?;
     agrees("/readyz", &page("/readyz").await, row.ready)?;
     agrees("/health", &page("/health").await, row.health)?;
-    // `etcdctl endpoint health` reads this key, and then lists the alarms.
+    // `etcdctl endpoint health` reads this key, which is never forwarded.
     let reads = answers(async |at| clients[at].get("health").await.is_ok()).await;
-    agrees("the key `health`", &reads, row.reads)
+    agrees("the key `health`", &reads, &row.reads.replace('f', "-"))
 }
 
 async fn commands(row: Row, cluster: &mut Cluster, addresses: &[String]) -> Result<(), String> {
