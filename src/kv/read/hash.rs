@@ -9,7 +9,7 @@ use std::ops::Bound;
 use crate::kv::error::Error;
 use crate::kv::store::Store;
 use crate::kv::store::key::Key;
-use crate::kv::store::key_index::Version;
+use crate::kv::store::key_index::{PRELOADED_KEYS, Version};
 use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 
@@ -133,15 +133,19 @@ impl HashScan {
             None => Bound::Unbounded,
         };
         let mut bytes = 0;
-        for (key, slot) in store.index.range((start, Bound::Unbounded)) {
+        let mut ahead = store.index.range((start, Bound::Unbounded)).map(|(_, slot)| *slot);
+        for (place, (key, slot)) in store.index.range((start, Bound::Unbounded)).enumerate() {
             let mut last = match &resumed {
-                Some((partial, last)) if partial == key => *last,
+                Some((partial, last)) if place == 0 && partial == key => *last,
                 Some(_) | None => None,
             };
             if left == 0 {
                 return Some((key.clone(), last));
             }
             left -= 1;
+            if place.is_multiple_of(PRELOADED_KEYS) {
+                store.index.preload(&mut ahead);
+            }
             let record = store.index.record(*slot);
             for version in record.retained_after(last, compact_revision, hash_revision) {
                 if bytes >= STEP_BYTES {

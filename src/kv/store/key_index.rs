@@ -24,6 +24,9 @@ use super::version::Cost;
 
 pub(crate) use super::version::{Fields, Version};
 
+/// The number of keys that [`KeyIndex::preload`] loads at once.
+pub(crate) const PRELOADED_KEYS: usize = 64;
+
 /// The versions of a key in ascending order. There is always at least one.
 #[derive(Debug)]
 pub(crate) struct KeyVersions {
@@ -288,6 +291,24 @@ impl KeyIndex {
     /// The versions of the key to which the tree entry `slot` refers.
     pub(crate) fn record(&self, slot: Slot) -> &KeyVersions {
         self.slab.get(slot.number()).expect("every key has a record")
+    }
+
+    /// Loads the records of the next [`PRELOADED_KEYS`] of `slots` into the processor's cache, each
+    /// with its oldest and its newest version.
+    ///
+    /// Neighbouring keys lie far apart in memory, so a scan would wait for one cache miss after
+    /// another. In these short loops, the processor has many loads in flight at once.
+    pub(crate) fn preload(&self, slots: impl Iterator<Item = Slot>) {
+        let mut records = Vec::with_capacity(PRELOADED_KEYS);
+        records.extend(slots.take(PRELOADED_KEYS).map(|slot| self.record(slot)));
+        let oldest: Vec<&Version> =
+            records.iter().filter_map(|record| record.older.as_ref()?.0.front()).collect();
+        for record in records {
+            record.head.preload();
+        }
+        for version in oldest {
+            version.preload();
+        }
     }
 
     /// The record with this number, unless it was removed.

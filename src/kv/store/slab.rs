@@ -42,6 +42,7 @@ impl<T> Default for Slab<T> {
 
 impl<T> Slab<T> {
     /// The value at `number`.
+    #[inline]
     pub(crate) fn get(&self, number: u32) -> Option<&T> {
         let number = number as usize;
         self.chunks.get(number / CHUNK)?.get(number % CHUNK)?.as_ref()

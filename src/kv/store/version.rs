@@ -1,5 +1,6 @@
 //! One version of a key, and the accounting of its size and memory.
 
+use std::hint::black_box;
 use std::num::NonZeroU32;
 use std::ops::{AddAssign, SubAssign};
 
@@ -17,6 +18,11 @@ pub(super) const OVERHEAD_BYTES: u64 = 128;
 /// in the list of changes. A key's newest version also needs a record and a tree entry. An older
 /// version instead needs a slot in a queue that grows by doubling.
 const PLACE_BYTES: u64 = 108;
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// How much of a value is preloaded. The processor fetches the rest ahead of a sequential read.
+const PRELOADED_BYTES: usize = 512;
 
 /// One version of a key: a value, or a deletion (a tombstone, with `version` 0).
 #[expect(clippy::struct_field_names, reason = "the client API calls this field `version`")]
@@ -90,6 +96,19 @@ impl Version {
     /// The revision at which this version was written.
     pub(crate) fn revision(&self) -> Revision {
         Revision { main: self.main, sub: self.sub }
+    }
+
+    /// Loads the start of the key and value into the processor's cache. See
+    /// [`KeyIndex::preload`](super::key_index::KeyIndex::preload).
+    pub(super) fn preload(&self) {
+        let (key, value) = self.blob.key_and_value(self.key_bytes());
+        // A plain loop, because the fewer instructions lie between the loads, the more overlap.
+        let (mut at, end) = (0, value.len().min(PRELOADED_BYTES));
+        while at < end {
+            black_box(value[at]);
+            at += CACHE_LINE_BYTES;
+        }
+        black_box((key.first().copied(), value.last().copied()));
     }
 
     /// Converts to the type that clients receive, and shares the bytes.
