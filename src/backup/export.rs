@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::kv::{KeyValue, LeaseState, LiveScan, SnapshotError, Store};
+use crate::kv::{KeyValueRef, LeaseState, LiveScan, SnapshotError, Store};
 
 use super::cluster::Cluster;
 use super::page::{self, BUCKET_ELEMENT, Meta, PAGE_BYTES};
@@ -160,20 +160,20 @@ impl Export {
     /// keys and revisions have been written.
     fn step_keys(&mut self, store: &Store, keys_max: usize) -> Result<bool, SnapshotError> {
         let Self { scan, history_left, keys, last_row, pages, .. } = self;
-        let mut write = |sub, kv: KeyValue| {
+        let mut write = |sub, kv: KeyValueRef<'_>| {
             *last_row = kv.mod_revision;
-            let (at, kv) = if kv.version == 0 {
-                (schema::deletion(*last_row, sub), KeyValue { key: kv.key, ..KeyValue::default() })
+            if kv.version == 0 {
+                let key_only = KeyValueRef { key: kv.key, ..KeyValueRef::default() };
+                keys.push(&schema::deletion(*last_row, sub), &schema::Change(key_only), 0, pages);
             } else {
-                (schema::revision(*last_row, sub), kv)
-            };
-            keys.push_change(at, schema::key_value(kv), pages);
+                keys.push(&schema::revision(*last_row, sub), &schema::Change(kv), 0, pages);
+            }
         };
         if !scan.step(store, keys_max, &mut write)? {
             return Ok(false);
         }
         let Some(main) = history_left.next() else { return Ok(true) };
-        (0..).zip(scan.changes(store, main)?).for_each(|(sub, kv)| write(sub, kv));
+        (0..).zip(scan.changes(store, main)?).for_each(|(sub, kv)| write(sub, kv.by_reference()));
         Ok(false)
     }
 
@@ -186,7 +186,7 @@ impl Export {
             leases_done: 0,
         });
         for lease in self.leases.iter().skip(tail.leases_done).take(leases_max) {
-            tail.leases.push(&lease.id.0.to_be_bytes(), schema::lease(*lease), 0, &mut self.pages);
+            tail.leases.push(&lease.id.0.to_be_bytes(), &schema::lease(*lease), 0, &mut self.pages);
             tail.leases_done += 1;
         }
         if tail.leases_done < self.leases.len() {
@@ -203,7 +203,7 @@ impl Export {
         // Add a marker row if no key has the store's revision: `etcdutl` takes the revision of a
         // file from its last row.
         if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < revision {
-            self.keys.push(&schema::deletion(revision, 0), Vec::new(), 0, pages);
+            self.keys.push(&schema::deletion(revision, 0), &Vec::new(), 0, pages);
         }
         std::mem::take(&mut self.keys).finish(pages)
     }
@@ -217,7 +217,7 @@ impl Export {
         entries.extend_from_slice(&self.more_meta);
         entries.sort_unstable();
         for (name, value) in entries {
-            meta_bucket.push(name.as_bytes(), value, 0, pages);
+            meta_bucket.push(name.as_bytes(), &value, 0, pages);
         }
         let meta_bucket = meta_bucket.finish(pages);
         let mut buckets =
@@ -225,7 +225,7 @@ impl Export {
         for (name, entries) in self.auth.iter().chain(&self.more_buckets) {
             let mut bucket = Tree::default();
             for (key, value) in entries {
-                bucket.push(key, value.clone(), 0, pages);
+                bucket.push(key, value, 0, pages);
             }
             buckets.push((*name, bucket.finish(pages)));
         }
@@ -234,7 +234,7 @@ impl Export {
         for (name, page) in buckets {
             // A bucket's value is its root page and its sequence number, which is unused.
             let bucket = [page.to_le_bytes(), 0_u64.to_le_bytes()].concat();
-            root.push(name.as_bytes(), bucket, BUCKET_ELEMENT, pages);
+            root.push(name.as_bytes(), &bucket, BUCKET_ELEMENT, pages);
         }
         let root = root.finish(pages);
         let page_bytes = u32::try_from(PAGE_BYTES).expect("a constant");

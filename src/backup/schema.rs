@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64, key_len};
 
-use crate::kv::{Auth, KeyValue, LeaseState, Permission, PermissionKind, UserRecord};
+use crate::kv::{Auth, KeyValueRef, LeaseState, Permission, PermissionKind, UserRecord};
 use crate::proto::authpb::permission::Type;
 use crate::proto::{authpb, mvccpb};
 
 use super::reader::Error;
+use super::tree::Value;
 
 /// The names of the buckets in etcd's database, in alphabetical order.
 pub(super) const AUTH: &str = "auth";
@@ -64,14 +66,17 @@ pub(super) struct Lease {
 }
 
 /// Encodes a revision as a key. Both numbers are big-endian, so keys have the order of revisions.
-pub(super) fn revision(main: i64, sub: u32) -> Vec<u8> {
-    [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
+pub(super) fn revision(main: i64, sub: u32) -> [u8; 17] {
+    let mut key = [b'_'; 17];
+    key[..8].copy_from_slice(&main.to_be_bytes());
+    key[9..].copy_from_slice(&i64::from(sub).to_be_bytes());
+    key
 }
 
 /// Encodes the revision key of a deletion. If the row's value is empty, the row only marks the
 /// revision: it deletes no key that a client can read or watch.
 pub(super) fn deletion(main: i64, sub: u32) -> Vec<u8> {
-    [revision(main, sub), vec![DELETED]].concat()
+    [&revision(main, sub)[..], &[DELETED]].concat()
 }
 
 /// Decodes a revision key into the main revision, the sub-revision, and whether it is a deletion.
@@ -119,9 +124,55 @@ pub(crate) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Err
     kv.map(Some).map_err(|_| Error::Content("a key cannot be decoded"))
 }
 
-pub(super) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
-    let KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
-    mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
+/// A change of a key, as a value in the bucket of keys: an encoded `mvccpb::KeyValue`. It is
+/// encoded from the store's bytes, because the generated message would have to own them.
+pub(super) struct Change<'a>(pub(super) KeyValueRef<'a>);
+
+enum Field<'a> {
+    Number(i64),
+    Bytes(&'a [u8]),
+}
+
+impl Change<'_> {
+    /// Visits the fields that are encoded, with their numbers. Protobuf omits default values.
+    fn visit_fields(&self, mut visit: impl FnMut(u32, Field<'_>)) {
+        let mut visit_unless_default = |number, field: Field<'_>| match field {
+            Field::Number(0) | Field::Bytes([]) => {}
+            field => visit(number, field),
+        };
+        visit_unless_default(1, Field::Bytes(self.0.key));
+        visit_unless_default(2, Field::Number(self.0.create_revision));
+        visit_unless_default(3, Field::Number(self.0.mod_revision));
+        visit_unless_default(4, Field::Number(self.0.version));
+        visit_unless_default(5, Field::Bytes(self.0.value));
+        visit_unless_default(6, Field::Number(self.0.lease));
+    }
+}
+
+impl Value for Change<'_> {
+    fn len_bytes(&self) -> usize {
+        let mut sum = 0;
+        self.visit_fields(|number, field| {
+            sum += match field {
+                Field::Number(value) => int64::encoded_len(number, &value),
+                Field::Bytes(bytes) => {
+                    key_len(number) + encoded_len_varint(bytes.len() as u64) + bytes.len()
+                }
+            };
+        });
+        sum
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        self.visit_fields(|number, field| match field {
+            Field::Number(value) => int64::encode(number, &value, out),
+            Field::Bytes(bytes) => {
+                encode_key(number, WireType::LengthDelimited, out);
+                encode_varint(bytes.len() as u64, out);
+                out.extend_from_slice(bytes);
+            }
+        });
+    }
 }
 
 /// Encodes a lease without its remaining time. Unless lease checkpoints are enabled, etcd never
@@ -232,7 +283,35 @@ pub(crate) fn meta(compacted: i64, index: u64, term: u64) -> Vec<(&'static str, 
     ];
     if compacted > 0 {
         let names = ["finishedCompactRev", "scheduledCompactRev"];
-        entries.extend(names.map(|name| (name, revision(compacted, 0))));
+        entries.extend(names.map(|name| (name, revision(compacted, 0).to_vec())));
     }
     entries
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{Just, any};
+    use proptest::{prop_oneof, proptest};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn change_is_encoded_like_the_generated_message(
+            lengths in [prop_oneof![Just(0), 0..300_usize], prop_oneof![Just(0), 0..300_usize]],
+            numbers in proptest::array::uniform4(prop_oneof![Just(0), any::<i64>()]),
+        ) {
+            let (key, value) = (vec![1; lengths[0]], vec![2; lengths[1]]);
+            let [create_revision, mod_revision, version, lease] = numbers;
+            let change = Change(KeyValueRef {
+                key: &key, create_revision, mod_revision, version, value: &value, lease,
+            });
+            let mut encoded = Vec::new();
+            change.write(&mut encoded);
+            assert_eq!(change.len_bytes(), encoded.len());
+            let (key, value) = (key.into(), value.into());
+            let kv = mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease };
+            assert_eq!(encoded, kv.encode_to_vec());
+        }
+    }
 }

@@ -6,10 +6,6 @@
 //! Every branch needs at least two children, or bbolt panics when it rebalances. So the last child
 //! of a full branch is moved to the next branch, which then starts with two children.
 
-use prost::Message;
-
-use crate::proto::mvccpb;
-
 use super::page::{
     BRANCH, BRANCH_ELEMENT_BYTES, HEADER_BYTES, LEAF, LEAF_ELEMENT_BYTES, PAGE_BYTES, fill, header,
 };
@@ -19,6 +15,9 @@ use super::page::{
 /// double the size of the file.
 const PADDING_PART: usize = 16;
 
+/// The fewest children that a branch may have.
+const CHILDREN_MIN: usize = 2;
+
 /// A tree that is being written. Each bucket is a tree.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
@@ -26,57 +25,72 @@ pub(super) struct Tree {
     levels: Vec<Level>,
 }
 
+/// The value of a leaf element.
+pub(super) trait Value {
+    fn len_bytes(&self) -> usize;
+
+    /// Appends the value to `out`. Not called while pages are only counted.
+    fn write(&self, out: &mut Vec<u8>);
+}
+
+impl Value for Vec<u8> {
+    fn len_bytes(&self) -> usize {
+        self.len()
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self);
+    }
+}
+
 /// The page that is currently being filled at one level of the tree.
 #[derive(Debug, Default)]
 struct Level {
     elements: Vec<Element>,
+    /// The keys and values of the elements, as in the page. The values are missing while pages are
+    /// only counted.
+    data: Vec<u8>,
+    /// The space that the elements take in the page, with their keys and values.
     bytes: usize,
     /// The number of written pages of this level.
     written: u64,
 }
 
-#[derive(Debug)]
-struct Element {
-    key: Vec<u8>,
-    value: Value,
-}
-
-#[derive(Debug)]
-enum Value {
-    Leaf { flags: u32, value: Content },
-    Child(u64),
-}
-
-#[derive(Debug)]
-enum Content {
-    Encoded(Vec<u8>),
-    /// A key version. It shares its bytes with the store, and is encoded directly into the page.
-    Change(mvccpb::KeyValue),
-}
-
-impl Content {
-    fn len(&self) -> usize {
-        match self {
-            Self::Encoded(bytes) => bytes.len(),
-            Self::Change(change) => change.encoded_len(),
-        }
-    }
-
-    fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Encoded(bytes) => out.extend_from_slice(bytes),
-            Self::Change(change) => change.encode(out).expect("a vector grows"),
-        }
-    }
+#[derive(Clone, Copy, Debug)]
+enum Element {
+    Leaf { key_bytes: usize, value_bytes: usize, flags: u32 },
+    Branch { key_bytes: usize, child: u64 },
 }
 
 impl Element {
-    fn bytes(&self) -> usize {
-        self.key.len()
-            + match &self.value {
-                Value::Leaf { value, .. } => LEAF_ELEMENT_BYTES + value.len(),
-                Value::Child(_) => BRANCH_ELEMENT_BYTES,
+    fn key_bytes(self) -> usize {
+        let (Self::Leaf { key_bytes, .. } | Self::Branch { key_bytes, .. }) = self;
+        key_bytes
+    }
+
+    /// The space that the element takes in a page, with its key and value.
+    fn bytes(self) -> usize {
+        match self {
+            Self::Leaf { key_bytes, value_bytes, .. } => {
+                LEAF_ELEMENT_BYTES + key_bytes + value_bytes
             }
+            Self::Branch { key_bytes, .. } => BRANCH_ELEMENT_BYTES + key_bytes,
+        }
+    }
+}
+
+impl Level {
+    fn push(&mut self, element: Element, key: &[u8]) {
+        self.elements.push(element);
+        self.data.extend_from_slice(key);
+        self.bytes += element.bytes();
+    }
+
+    /// Removes the last element of a branch, and returns it with its key.
+    fn pop_child(&mut self) -> Option<(Element, Vec<u8>)> {
+        let last = self.elements.pop()?;
+        self.bytes -= last.bytes();
+        Some((last, self.data.split_off(self.data.len() - last.key_bytes())))
     }
 }
 
@@ -91,85 +105,74 @@ pub(super) struct Pages {
 
 impl Tree {
     /// Appends a leaf element with the given element `flags`.
-    pub(super) fn push(&mut self, key: &[u8], value: Vec<u8>, flags: u32, pages: &mut Pages) {
-        let value = Value::Leaf { flags, value: Content::Encoded(value) };
-        self.add(0, Element { key: key.to_vec(), value }, pages);
-    }
-
-    /// Appends a key version to the tree that stores etcd's keys.
-    pub(super) fn push_change(
-        &mut self,
-        key: Vec<u8>,
-        change: mvccpb::KeyValue,
-        pages: &mut Pages,
-    ) {
-        let value = Value::Leaf { flags: 0, value: Content::Change(change) };
-        self.add(0, Element { key, value }, pages);
+    pub(super) fn push(&mut self, key: &[u8], value: &impl Value, flags: u32, pages: &mut Pages) {
+        let element = Element::Leaf { key_bytes: key.len(), value_bytes: value.len_bytes(), flags };
+        let used = HEADER_BYTES + self.level(0).bytes;
+        let padding = used.next_multiple_of(PAGE_BYTES) - used;
+        if element.bytes() > padding && padding <= used / PADDING_PART {
+            self.flush(0, pages);
+        }
+        let leaf = self.level(0);
+        leaf.push(element, key);
+        if pages.bytes.is_some() {
+            value.write(&mut leaf.data);
+        }
     }
 
     /// Writes the remaining pages, and returns the number of the root page.
     pub(super) fn finish(mut self, pages: &mut Pages) -> u64 {
-        if self.levels.is_empty() {
-            self.levels.push(Level::default());
-        }
         let mut at = 0;
-        loop {
-            let level = &self.levels[at];
-            // If this level of the tree has written no page yet, all its elements fit into one
-            // page, which becomes the root.
-            if level.written == 0 {
-                return write(std::mem::take(&mut self.levels[at]).elements, pages);
-            }
+        // The first level that has written no page yet fits into one page, which becomes the root.
+        while self.level(at).written > 0 {
             self.flush(at, pages);
             at += 1;
         }
+        write(self.level(at), pages)
     }
 
-    fn add(&mut self, at: usize, element: Element, pages: &mut Pages) {
+    /// The level `at`, which is added if the tree is not that high yet.
+    fn level(&mut self, at: usize) -> &mut Level {
         if self.levels.len() == at {
             self.levels.push(Level::default());
         }
-        let bytes = element.bytes();
-        let level = &mut self.levels[at];
-        let (least, passed_on) = if at == 0 { (1, 0) } else { (2, 1) };
-        let used = HEADER_BYTES + level.bytes;
-        let is_full = if at == 0 {
-            let padding = used.next_multiple_of(PAGE_BYTES) - used;
-            bytes > padding && padding <= used / PADDING_PART
-        } else {
-            used + bytes > PAGE_BYTES
-        };
-        let mut next = Vec::new();
-        if is_full && level.elements.len() >= least + passed_on {
-            next = level.elements.split_off(level.elements.len() - passed_on);
+        &mut self.levels[at]
+    }
+
+    /// Appends the page `child`, whose first key is `key`, to the branch at level `at`.
+    fn push_child(&mut self, at: usize, key: &[u8], child: u64, pages: &mut Pages) {
+        let element = Element::Branch { key_bytes: key.len(), child };
+        let branch = self.level(at);
+        let is_full = HEADER_BYTES + branch.bytes + element.bytes() > PAGE_BYTES;
+        if is_full
+            && branch.elements.len() > CHILDREN_MIN
+            && let Some((last, last_key)) = branch.pop_child()
+        {
             self.flush(at, pages);
+            self.level(at).push(last, &last_key);
         }
-        let level = &mut self.levels[at];
-        for element in next.into_iter().chain([element]) {
-            level.bytes += element.bytes();
-            level.elements.push(element);
-        }
+        self.level(at).push(element, key);
     }
 
     /// Writes the pending page of tree level `at`, and adds a reference to that page to the parent
     /// level. Does nothing if the page is empty.
     fn flush(&mut self, at: usize, pages: &mut Pages) {
-        let level = &mut self.levels[at];
-        let elements = std::mem::take(&mut level.elements);
+        let level = self.level(at);
+        let Some(first) = level.elements.first() else { return };
+        let key = level.data[..first.key_bytes()].to_vec();
+        let child = write(level, pages);
+        level.elements.clear();
+        level.data.clear();
         level.bytes = 0;
-        let Some(first) = elements.first() else { return };
-        let key = first.key.clone();
         level.written += 1;
-        let child = write(elements, pages);
-        self.add(at + 1, Element { key, value: Value::Child(child) }, pages);
+        self.push_child(at + 1, &key, child, pages);
     }
 }
 
-/// Writes a page, and returns its number.
-fn write(elements: Vec<Element>, pages: &mut Pages) -> u64 {
-    let is_branch = matches!(elements.first(), Some(Element { value: Value::Child(_), .. }));
-    let data_bytes: usize = elements.iter().map(Element::bytes).sum();
-    let further = (HEADER_BYTES + data_bytes).div_ceil(PAGE_BYTES).max(1) - 1;
+/// Writes the pending page of `level`, and returns its number.
+fn write(level: &Level, pages: &mut Pages) -> u64 {
+    let Level { elements, data, bytes, .. } = level;
+    let is_branch = matches!(elements.first(), Some(Element::Branch { .. }));
+    let further = (HEADER_BYTES + bytes).div_ceil(PAGE_BYTES) - 1;
     let further = u32::try_from(further).expect("an element is bounded by the size of a request");
     let count = u16::try_from(elements.len()).expect("a page holds few elements");
     let number = pages.next;
@@ -181,28 +184,23 @@ fn write(elements: Vec<Element>, pages: &mut Pages) -> u64 {
     let element_bytes = if is_branch { BRANCH_ELEMENT_BYTES } else { LEAF_ELEMENT_BYTES };
     let mut offset = elements.len() * element_bytes;
     let word = |length: usize| u32::try_from(length).expect("a page is below 4 GiB").to_le_bytes();
-    for element in &elements {
-        match &element.value {
-            Value::Leaf { flags, value } => {
+    for element in elements {
+        match *element {
+            Element::Leaf { key_bytes, value_bytes, flags } => {
                 out.extend_from_slice(&flags.to_le_bytes());
                 out.extend_from_slice(&word(offset));
-                out.extend_from_slice(&word(element.key.len()));
-                out.extend_from_slice(&word(value.len()));
+                out.extend_from_slice(&word(key_bytes));
+                out.extend_from_slice(&word(value_bytes));
             }
-            Value::Child(child) => {
+            Element::Branch { key_bytes, child } => {
                 out.extend_from_slice(&word(offset));
-                out.extend_from_slice(&word(element.key.len()));
+                out.extend_from_slice(&word(key_bytes));
                 out.extend_from_slice(&child.to_le_bytes());
             }
         }
         offset = offset + element.bytes() - 2 * element_bytes;
     }
-    for element in elements {
-        out.extend_from_slice(&element.key);
-        if let Value::Leaf { value, .. } = element.value {
-            value.write(out);
-        }
-    }
+    out.extend_from_slice(data);
     fill(out, from);
     number
 }
@@ -265,7 +263,7 @@ mod tests {
         let mut tree = Tree::default();
         let mut pages = Pages { next: FIRST_PAGE as u64, bytes: Some(Vec::new()) };
         for (key, value_bytes) in &rows {
-            tree.push(key, vec![0; *value_bytes], 0, &mut pages);
+            tree.push(key, &vec![0; *value_bytes], 0, &mut pages);
         }
         let root = tree.finish(&mut pages);
         let mut walk = Walk {

@@ -73,14 +73,7 @@ impl Piece {
 
     /// The key at index `place`.
     pub(crate) fn get(&self, place: usize) -> Option<KeyValueRef<'_>> {
-        self.0.get(place).map(|version| KeyValueRef {
-            key: version.key(),
-            create_revision: version.create,
-            mod_revision: version.main,
-            version: version.version,
-            value: version.value(),
-            lease: version.lease,
-        })
+        self.0.get(place).map(KeyValueRef::of)
     }
 
     /// The value at index `place`. It shares the store's bytes instead of copying them.
@@ -95,7 +88,7 @@ impl Piece {
 }
 
 /// A [`KeyValue`] that borrows its bytes from the store.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KeyValueRef<'a> {
     /// See [`KeyValue::key`].
     pub(crate) key: &'a [u8],
@@ -111,7 +104,18 @@ pub(crate) struct KeyValueRef<'a> {
     pub(crate) lease: i64,
 }
 
-impl KeyValueRef<'_> {
+impl<'a> KeyValueRef<'a> {
+    pub(super) fn of(version: &'a Version) -> Self {
+        Self {
+            key: version.key(),
+            create_revision: version.create,
+            mod_revision: version.main,
+            version: version.version,
+            value: version.value(),
+            lease: version.lease,
+        }
+    }
+
     /// The memory that a reference to this key keeps in use.
     pub(crate) fn held_bytes(&self) -> u64 {
         (size_of::<Version>() + self.key.len() + self.value.len()) as u64

@@ -20,8 +20,10 @@ use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
 
+use super::found::KeyValueRef;
+
 /// The minimum capacity of the buffer in which one pass over the key index collects changes. Each
-/// change takes 24 bytes.
+/// change takes 16 bytes.
 const GATHERED_MIN: usize = 1 << 20;
 
 /// The maximum number of passes over the index. A larger store collects more changes per pass, so
@@ -44,8 +46,25 @@ pub(crate) struct LiveScan {
     stage: Stage,
 }
 
-/// The last change of a key, and the number of the record that holds it.
-type Located = (Revision, u32);
+/// The last change of a key, and the number of the record that holds it. They are packed into one
+/// number that sorts like the change, because a heap compares numbers without branching.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Located(u128);
+
+impl Located {
+    fn new(at: Revision, record: u32) -> Self {
+        let main = u128::from(at.main.cast_unsigned());
+        Self(main << 64 | u128::from(at.sub) << 32 | u128::from(record))
+    }
+
+    fn at(self) -> Revision {
+        Revision { main: ((self.0 >> 64) as u64).cast_signed(), sub: (self.0 >> 32) as u32 }
+    }
+
+    fn record(self) -> u32 {
+        self.0 as u32
+    }
+}
 
 #[derive(Debug)]
 enum Stage {
@@ -157,7 +176,7 @@ impl LiveScan {
         &mut self,
         store: &Store,
         keys_max: usize,
-        mut visit: impl FnMut(u32, KeyValue),
+        mut visit: impl FnMut(u32, KeyValueRef<'_>),
     ) -> Result<bool, SnapshotError> {
         self.pin.check(&store.pins)?;
         let (main, has_deletions) = (self.revision, self.has_deletions);
@@ -169,7 +188,7 @@ impl LiveScan {
             let version = version.expect("a version at a pinned revision is never freed");
             let is_expected = expected.is_none_or(|at| at == version.revision());
             assert!(is_expected, "a record keeps its number");
-            visit(version.sub, version.to_key_value());
+            visit(version.sub, KeyValueRef::of(version));
             bytes += version.content_bytes();
             bytes < STEP_BYTES
         };
@@ -190,13 +209,14 @@ impl LiveScan {
                     let version = visible(store.index.record(*slot), main, has_deletions);
                     let at = version.map(Version::revision);
                     let Some(at) = at.filter(|at| Some(*at) > *above) else { continue };
+                    let located = Located::new(at, slot.number());
                     if least.len() < self.gathered_max {
-                        least.push((at, slot.number()));
+                        least.push(located);
                         continue;
                     }
                     *more = true;
-                    if let Some(mut newest) = least.peek_mut().filter(|newest| at < newest.0) {
-                        *newest = (at, slot.number());
+                    if let Some(mut newest) = least.peek_mut().filter(|newest| located < **newest) {
+                        *newest = located;
                     }
                 }
                 let left = std::mem::take(least).into_iter().map(Reverse).collect();
@@ -204,7 +224,8 @@ impl LiveScan {
             }
             Stage::Visit { left, more, last } => {
                 for _ in 0..keys_max.max(1) {
-                    let Some(Reverse((at, number))) = left.pop() else { break };
+                    let Some(Reverse(located)) = left.pop() else { break };
+                    let (at, number) = (located.at(), located.record());
                     self.order.push(number);
                     *last = Some(at);
                     if !visit_record(number, Some(at)) {

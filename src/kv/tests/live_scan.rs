@@ -1,13 +1,22 @@
 //! Tests of the scan that visits all existing keys in the order of their last modification.
 
+use crate::kv::KeyValueRef;
 use crate::kv::read::live_scan::{LiveScan, STEP_BYTES};
 
 use super::*;
 
+fn owned(kv: KeyValueRef<'_>) -> KeyValue {
+    let KeyValueRef { create_revision, mod_revision, version, lease, .. } = kv;
+    let (key, value) = (kv.key.to_vec().into(), kv.value.to_vec().into());
+    KeyValue { key, create_revision, mod_revision, version, value, lease }
+}
+
 fn scanned(node: &Node, scan: &mut LiveScan, keys_max: usize) -> Vec<(u32, KeyValue)> {
     let mut found = Vec::new();
     let store = node.machine.store();
-    while !scan.step(store, keys_max, |sub, kv| found.push((sub, kv))).expect("not replaced") {}
+    while !scan.step(store, keys_max, |sub, kv| found.push((sub, owned(kv)))).expect("not replaced")
+    {
+    }
     found
 }
 
@@ -59,7 +68,7 @@ fn live_key_scan_is_unaffected_by_concurrent_writes_and_compactions() {
     let mut found = Vec::new();
     for round in 0.. {
         let store = node.machine.store();
-        if scan.step(store, 2, |sub, kv| found.push((sub, kv))).expect("not replaced") {
+        if scan.step(store, 2, |sub, kv| found.push((sub, owned(kv)))).expect("not replaced") {
             break;
         }
         node.put(&format!("{:02}", round % 30), "new");
