@@ -6,6 +6,7 @@
 //! 3. `tls_stream` performs the handshake, if the port has TLS.
 //! 4. `connection` wraps the stream for hyper and adds timeouts. HTTP/2 passes through
 //!    `frame_filter`, and `flood_control` throttles a connection that the filter finds abusive.
+//!    `gathering` joins the frames of large responses into few writes.
 //! 5. `timers` restart whenever `traffic` shows progress, so a slow client does not time out.
 //! 6. If memory runs out, `shedding` closes the connections that hold the most.
 //! 7. If this member cannot serve, `goaway` makes the client switch to another member.
@@ -21,6 +22,7 @@ mod descriptors;
 mod flood_control;
 mod forwarded;
 mod frame_filter;
+mod gathering;
 mod goaway;
 mod port_log;
 mod shedding;

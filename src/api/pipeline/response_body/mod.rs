@@ -30,6 +30,10 @@ use super::stall::Stall;
 /// microseconds.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// A body yields to other tasks once it has encoded a chunk, or has passed on this many bytes.
+/// Passing on a slice of a value costs little, and what is passed on together shares a write.
+const TURN_BYTES: usize = 256 << 10;
+
 /// Values of this size or larger are not copied from the store.
 const SHARED_VALUE_BYTES: usize = 16 << 10;
 
@@ -143,6 +147,14 @@ struct State {
     /// read and so cannot be stalled.
     taken: Option<Instant>,
     is_cancelled: bool,
+    turn: Turn,
+}
+
+/// The work of a body since it last yielded to other tasks.
+#[derive(Debug, Default)]
+struct Turn {
+    encoded_bytes: usize,
+    passed_bytes: usize,
 }
 
 impl Outgoing {
@@ -231,6 +243,7 @@ impl State {
         if out.is_empty() && value.is_none() {
             return false;
         }
+        self.turn.encoded_bytes += out.len();
         // The memory of the newly encoded data must stay reserved until all of it is sent. So
         // attach the reservation to the last piece: `value` if present, and otherwise `out`.
         let mut reservation =
@@ -255,7 +268,20 @@ impl State {
         }
         let chunk = self.ready.pop_front()?;
         self.left_bytes = self.left_bytes.saturating_sub(chunk.len() as u64);
+        self.turn.passed_bytes += chunk.len();
         Some(chunk)
+    }
+
+    /// Whether the body must yield now. If so, a new turn begins. In a stream (`is_streamed`), a
+    /// turn also ends with each message, because the next one may take long to make.
+    fn ends_turn(&mut self, is_streamed: bool) -> bool {
+        let is_over = self.turn.encoded_bytes >= CHUNK_BYTES
+            || self.turn.passed_bytes >= TURN_BYTES
+            || (is_streamed && self.left_bytes == 0);
+        if is_over {
+            self.turn = Turn::default();
+        }
+        is_over
     }
 }
 
@@ -282,7 +308,7 @@ struct LargeBody {
     outgoing: Arc<Outgoing>,
     /// The remaining messages of a streaming response. `outgoing` holds the current message.
     messages: Option<BoxStream<'static, Result<Reserved, Status>>>,
-    /// Yields to other tasks between chunks. Otherwise hyper would keep polling this body for as
+    /// Yields to other tasks between turns. Otherwise hyper would keep polling this body for as
     /// long as the flow-control window is open.
     pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     has_ended: bool,
@@ -336,7 +362,9 @@ impl http_body::Body for LargeBody {
         }
         Poll::Ready(Some(match ready!(self.poll_chunk(cx)) {
             Ok(chunk) => {
-                self.pause = Some(Box::pin(tokio::task::yield_now()));
+                if self.outgoing.state.locked().ends_turn(self.messages.is_some()) {
+                    self.pause = Some(Box::pin(tokio::task::yield_now()));
+                }
                 Ok(Frame::data(chunk))
             }
             Err(status) => {

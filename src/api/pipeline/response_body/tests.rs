@@ -137,23 +137,43 @@ async fn txn_response_is_the_same_whether_encoded_in_chunks_or_at_once() {
     assert_eq!(pb::TxnResponse::decode(&sent[..]), Ok(whole));
 }
 
+/// The bytes that the response to `request` passes on in each turn, that is, between two yields.
+async fn turns(machine: &Machine, request: &RangeRequest) -> Vec<usize> {
+    let found = machine.store().find(request).expect("the range is readable");
+    let mut body = large_body(&memory(), Parts::range(HEADER, found).await).await;
+    let mut turns = vec![0];
+    std::future::poll_fn(|cx| {
+        while let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(cx) {
+            let Some(frame) = frame else { return Poll::Ready(()) };
+            let bytes = frame.expect("no frame fails").data_ref().map_or(0, Bytes::len);
+            *turns.last_mut().expect("a turn has begun") += bytes;
+        }
+        turns.push(0);
+        Poll::Pending
+    })
+    .await;
+    turns
+}
+
 #[tokio::test]
-async fn large_response_lets_other_tasks_run_between_its_chunks() {
-    let (memory, machine) = (memory(), machine());
-    let found = machine.store().find(&range(false)).expect("the range is readable");
-    let large = large_body(&memory, Parts::range(HEADER, found).await).await;
-    let mut body = Body::new(large);
-    let mut chunks = 0;
-    while let Some(frame) = frame(&mut body).await {
-        let Ok(data) = frame.into_data() else { break };
-        assert!(data.len() < 2 * CHUNK_BYTES, "{} bytes at a time", data.len());
-        chunks += 1;
-        let mut body = Pin::new(&mut body);
-        let waits =
-            std::future::poll_fn(|cx| Poll::Ready(body.as_mut().poll_frame(cx).is_pending()));
-        assert!(waits.await, "the body must yield before the next chunk");
+async fn large_response_yields_after_each_encoded_chunk() {
+    let mut machine = Machine::new();
+    for index in 1..=500 {
+        let (key, value) = (format!("k{index}").into(), vec![b'v'; 1000].into());
+        let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
+        machine.apply(LogPosition { term: 1, index }, put).expect("a plain put");
     }
-    assert!(chunks > 4, "{chunks} chunks");
+    let turns = turns(&machine, &range(false)).await;
+    assert!(turns.iter().all(|bytes| *bytes < CHUNK_BYTES + 2000), "{turns:?}");
+}
+
+#[tokio::test]
+async fn large_value_is_passed_on_in_turns_of_several_slices() {
+    let request = RangeRequest { key: "k0500".into(), ..RangeRequest::default() };
+    let turns = turns(&machine(), &request).await;
+    let (_, full) = turns.split_last().expect("a turn has begun");
+    let is_full = |bytes| (TURN_BYTES..TURN_BYTES + CHUNK_BYTES).contains(bytes);
+    assert!(full.len() > 4 && full.iter().all(is_full), "{turns:?}");
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 //! - Detection of HTTP/2 by a preface that arrives in pieces.
 //! - A way to close the connection from outside.
 //! - Filtering of incoming frames (`frame_filter`), and sending a `GOAWAY` (`goaway`).
+//! - Few writes for many frames (`gathering`).
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -23,6 +24,7 @@ use tonic::transport::server::Connected;
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
+use super::gathering::Gathering;
 use super::goaway::LastStreamCap;
 use super::timers::{PEER_PINGED_AFTER, PingLimit, PingTimer, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
@@ -74,7 +76,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// A connection and its slot at its port. `I` is the connection info for requests.
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Connection<I> {
-    stream: Box<dyn ByteStream>,
+    stream: Gathering<Box<dyn ByteStream>>,
     /// Detects the protocol. `None` once the protocol is known.
     opening: Option<ProtocolDetection>,
     /// The HTTP/2 frame filter. `None` for HTTP/1.
@@ -89,7 +91,7 @@ pub(crate) struct Connection<I> {
     read_pause: Option<Pin<Box<Sleep>>>,
     /// The time limit for a client that does not read.
     unread: Option<StallTimer>,
-    /// Whether a flush waits for the socket, which happens only with TLS.
+    /// Whether a flush waits for the socket, which happens only with TLS or gathered frames.
     is_flushing: bool,
     /// Whether a `GOAWAY` is partly written. Nothing else may be written until it is complete.
     is_within_goaway: bool,
@@ -158,7 +160,7 @@ impl<I> Connection<I> {
         timeouts: Timeouts,
     ) -> Self {
         Self {
-            stream,
+            stream: Gathering::new(stream),
             opening: Some(ProtocolDetection::new(timeouts.opening)),
             filter: Some(FrameFilter::new(request_price)),
             filtered: Bytes::new(),
@@ -211,6 +213,7 @@ impl<I> Connection<I> {
             }
             Protocol::Http2 => {
                 self.slot.set_http2(self.is_local);
+                self.stream.enable();
                 self.ping = Some(PingTimer::new(self.timeouts.ping));
             }
         }
@@ -233,7 +236,7 @@ impl<I> Connection<I> {
                 continue;
             }
             let before = buffer.filled().len();
-            let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+            let polled = Pin::new(&mut self.stream.inner).poll_read(cx, buffer);
             if polled.map_err(|error| self.socket_failed(error))?.is_pending() {
                 self.flood_control.on_empty_socket();
                 return Poll::Pending;
@@ -476,7 +479,7 @@ impl<I> Drop for Connection<I> {
     fn drop(&mut self) {
         // Reset a connection that was shed to free memory. After an orderly close, the kernel would
         // keep the unsent bytes for minutes.
-        if let Some(socket) = self.stream.socket().filter(|_| self.slot.is_shed()) {
+        if let Some(socket) = self.stream.inner.socket().filter(|_| self.slot.is_shed()) {
             let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
         }
     }

@@ -115,7 +115,7 @@ async fn flush_to_a_client_that_does_not_read_times_out() {
     let (mut connection, _client) = connected().await;
     // Like TLS, a `BufWriter` accepts bytes that the socket has no room for.
     let (near, mut far) = tokio::io::duplex(8);
-    connection.stream = Box::new(tokio::io::BufWriter::new(near));
+    connection.stream.inner = Box::new(tokio::io::BufWriter::new(near));
     far.write_all(b"GET").await.expect("written");
     connection.read_exact(&mut [0; 3]).await.expect("read");
     connection.write_all(&[0; 100]).await.expect("buffered");
@@ -219,7 +219,7 @@ async fn first_bytes_are_passed_on_together_once_they_show_the_protocol() {
         let (mut connection, mut client) = connected().await;
         let mut buffer = [0; 64];
         client.write_all(&opening[..first_bytes]).await.expect("written");
-        connection.stream.socket().expect("TCP").readable().await.expect("the bytes arrive");
+        connection.stream.inner.socket().expect("TCP").readable().await.expect("the bytes arrive");
         assert!(connection.read(&mut buffer).now_or_never().is_none(), "a part was passed on");
         client.write_all(&opening[first_bytes..]).await.expect("written");
         let read_bytes = connection.read(&mut buffer).await.expect("read");
