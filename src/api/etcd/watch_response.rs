@@ -31,7 +31,7 @@ const KV: u32 = 2;
 const PREV_KV: u32 = 3;
 
 /// The target size of an outgoing frame of watch responses. It is reduced if memory is short.
-pub(super) const FRAME_BYTES: usize = 32 << 10;
+pub(super) const FRAME_BYTES: usize = 128 << 10;
 
 /// An event of at least this size is written piece by piece, and its encoding is not shared.
 const LARGE_BYTES: usize = 8 << 10;

@@ -16,6 +16,7 @@ use super::super::availability::standstill;
 use super::super::health::is_leaderless;
 use super::super::{ConnectionId, Error};
 use super::WatchLimits;
+use super::cohort::Cohorts;
 use super::memory::WatchMemory;
 use super::queue::{Item, Queue};
 use super::readers::{HeldReader, HeldReaders};
@@ -32,6 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval while no watch stream is open, in place of [`POLL_INTERVAL`].
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The steps of history that cohorts keep may take `1 / COHORTS_PART` as much as the watch memory.
+const COHORTS_PART: usize = 64;
+
 /// Delivers new events to the synced watches of one member. Clones share the state.
 #[derive(Clone)]
 pub struct Hub {
@@ -45,6 +49,7 @@ struct Shared {
     joined: Notify,
     /// The memory of all watches, synced or not.
     memory: WatchMemory,
+    cohorts: Cohorts,
 }
 
 #[derive(Default)]
@@ -84,6 +89,7 @@ impl Hub {
             state: Mutex::default(),
             joined: Notify::new(),
             memory: WatchMemory::new(limits.memory_bytes),
+            cohorts: Cohorts::new(limits.memory_bytes / COHORTS_PART),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -117,6 +123,10 @@ impl Hub {
 
     pub(super) fn memory(&self) -> &WatchMemory {
         &self.shared.memory
+    }
+
+    pub(super) fn cohorts(&self) -> &Cohorts {
+        &self.shared.cohorts
     }
 
     pub(super) fn limits(&self) -> &WatchLimits {

@@ -136,7 +136,11 @@ impl Share {
     }
 
     /// Counts `frame` against the connection's memory budget until it is sent and freed.
-    pub(super) fn counted(self: &Arc<Self>, frame: Vec<u8>) -> Bytes {
+    pub(super) fn counted(self: &Arc<Self>, mut frame: Vec<u8>) -> Bytes {
+        // Only the length is counted, so give up a capacity that far exceeds it.
+        if frame.capacity() > 2 * frame.len() + SMALL_BYTES {
+            frame.shrink_to_fit();
+        }
         if frame.len() <= SMALL_BYTES || !self.take_waiting(frame.len()) {
             return frame.into();
         }
@@ -222,6 +226,13 @@ mod tests {
         assert!(Arc::ptr_eq(&greedy, &memory.share(Some(ConnectionId(1)))));
         drop((all, others, greedy, other));
         assert_eq!(memory.0.watches.used_bytes(), 0);
+    }
+
+    #[test]
+    fn short_frame_keeps_no_large_buffer() {
+        let mut frame = Vec::with_capacity(1 << 20);
+        frame.push(7);
+        assert!(Vec::from(memory().share(None).counted(frame)).capacity() < SMALL_BYTES);
     }
 
     #[test]

@@ -14,7 +14,8 @@
 //!
 //! If the history that a watch needs is compacted, the watch is cancelled with the compaction
 //! revision. History is read more slowly while clients write (`pace`). A watch whose keys rarely
-//! change skips the revisions that do not touch them (`search`).
+//! change skips the revisions that do not touch them (`search`). Watches that catch up on the same
+//! events share their reads (`cohort`).
 //!
 //! A revision with more events than fit in a queue is always read from history, in parts. So no
 //! response is in memory as a whole, however much one command deletes. All queues together have a
@@ -33,6 +34,8 @@
 //! a compaction. A snapshot may replace the store: see [`ChangeReader`](crate::kv::ChangeReader).
 
 mod batch;
+mod behind;
+mod cohort;
 mod event;
 mod hub;
 mod memory;
@@ -117,7 +120,7 @@ pub struct WatchRequest {
 }
 
 /// The kinds of events that a watch receives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kinds {
     /// Whether the watch receives puts.
     pub put: bool,

@@ -10,24 +10,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use crate::kv::{self, Compacted, Event, History, KeySet, RevisionReader, Store};
+use crate::kv::{Compacted, Event, KeySet, RevisionReader, Store};
 use crate::testpoints::mutate;
 
 use super::super::{ConnectionId, Error, WatchOwner};
+use super::behind::{Behind, Read, Unreadable};
+use super::cohort::{Step, StepLimits};
 use super::hub::Hub;
 use super::memory::{Held, Share};
-use super::pace::{HistoryPauses, Pace};
+use super::pace::HistoryPauses;
 use super::parts::Parts;
 use super::queue::{Item, Queue};
 use super::readers::HeldReader;
-use super::search::Search;
 use super::watcher::Watcher;
-use super::{SharedEvent, WatchLimits, WatchRequest, WatchResponse};
+use super::{WatchLimits, WatchRequest, WatchResponse};
 
 /// The number of pending responses at which the stream accepts no more requests.
 const QUEUE_MAX: usize = 4096;
 /// The lower limit that replaces [`QUEUE_MAX`] once a connection has used up its watch memory.
 const QUEUE_SMALL_MAX: usize = 64;
+
+/// The maximum number of shared steps that a stream takes in a row. Each takes about a microsecond.
+const SHARED_STEPS_MAX: usize = 64;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -60,16 +64,6 @@ pub struct WatchStream {
     progress_interval: Duration,
     /// Whether the next response comes from history instead of the queue.
     history_next: bool,
-}
-
-/// The state of a watch that is catching up from history.
-#[derive(Default)]
-struct Behind {
-    /// Reads the watch's next revision in parts. Set only if that revision has too many events for
-    /// the stream's queue.
-    reader: Option<HeldReader>,
-    pace: Pace,
-    search: Search,
 }
 
 /// A watch that the server has ended, and that its client has not cancelled yet.
@@ -302,11 +296,12 @@ impl WatchStream {
         }
     }
 
-    /// Takes a queued response without waiting, so that callers can batch responses. Returns None
-    /// while any watch is behind.
+    /// Takes a response that needs neither a wait nor a scan of the store, so that callers can
+    /// batch responses. While any watch is behind, that is only a step which its cohort has read.
     pub fn ready(&mut self) -> Option<WatchResponse> {
         if self.reads_history() {
-            return None;
+            let gate = self.hub.handle().store_gate().clone();
+            return gate.if_open(|| self.read_shared_steps())?;
         }
         let response = self.queue.pop_response()?;
         self.note_delivered(&response);
@@ -353,63 +348,78 @@ impl WatchStream {
     /// missed revision from that reader.
     fn fell_behind(&mut self, id: i64, number: u64, reader: Option<HeldReader>) {
         if self.has(id, number) {
-            self.behind.insert(id, Behind { reader, ..Behind::default() });
+            let watcher = Arc::clone(&self.watches[&id]);
+            self.behind.insert(id, Behind::new(&self.hub, watcher, reader));
         }
     }
 
-    /// Takes the next watch that reads history, round robin by id.
-    fn take_turn(&mut self) -> Option<(Arc<Watcher>, Behind)> {
+    /// The id of the next watch that reads history, round robin.
+    fn next_turn(&self) -> Option<i64> {
         let later = (Bound::Excluded(self.last_turn), Bound::Unbounded);
         let next = self.behind.range(later).next().or_else(|| self.behind.first_key_value());
-        self.last_turn = *next?.0;
-        let behind = self.behind.remove(&self.last_turn)?;
-        Some((Arc::clone(&self.watches[&self.last_turn]), behind))
+        next.map(|(id, _)| *id)
     }
 
-    /// Reads some history for the next watch that is behind.
-    fn read_history(&mut self) -> Result<Option<WatchResponse>, Error> {
-        if let Some(parts) = self.parts.take() {
-            return self.read_part(parts);
-        }
-        let Some((watcher, mut behind)) = self.take_turn() else { return Ok(None) };
-        if let Some(reader) = behind.reader.take() {
-            self.parts = Some(Parts::new(watcher, reader));
-            return Ok(None);
-        }
-        let WatchLimits { step_changes, step_bytes, pause, .. } = *self.hub.limits();
-        let changes_max = behind.pace.step(step_changes);
+    fn step_limits(&self, behind: &Behind) -> StepLimits {
+        let WatchLimits { step_changes, step_bytes, .. } = *self.hub.limits();
         let bytes_max = self.bytes_max(behind.pace.step(step_bytes));
-        let Watcher { id, kinds, prev_kv, fragment, .. } = *watcher;
-        let from = watcher.next();
-        let read = self.hub.handle().with_store(|store| {
-            watcher.owner.check(store, &watcher.keys)?;
-            let keys = &watcher.keys;
-            let sparse = behind.search.changes(store, keys, from, step_changes);
-            Ok(store.history_among(sparse.as_ref(), keys, from, prev_kv, changes_max, bytes_max))
-        });
-        let read = match read {
-            Ok(read) => read,
-            Err(why) => return Ok(Some(self.denied(id, kv::Error::into(why)))),
-        };
-        let History { events, next, next_is_large, revision } = match read {
-            Ok(history) => history,
-            Err(compacted) => return Ok(Some(self.compacted(id, compacted))),
-        };
-        watcher.set_next(next);
-        if next_is_large && events.is_empty() {
-            return Ok(self.begin_parts(watcher));
+        StepLimits { changes_max: behind.pace.step(step_changes), bytes_max }
+    }
+
+    /// Reads some history: more of an oversized revision, or else a step of the next watch.
+    fn read_history(&mut self) -> Result<Option<WatchResponse>, Error> {
+        match self.parts.take() {
+            Some(parts) => self.read_part(parts),
+            None => Ok(self.read_step().or_else(|| self.read_shared_steps())),
         }
-        let wanted = events.into_iter().filter(|event| kinds.contain(event.kind));
-        let events: Arc<[_]> = wanted.map(SharedEvent::new).collect();
+    }
+
+    /// Takes steps that other watches have read, until one has events.
+    fn read_shared_steps(&mut self) -> Option<WatchResponse> {
+        (0..SHARED_STEPS_MAX)
+            .map_while(|_| self.may_take_shared_step().then(|| self.read_step()))
+            .flatten()
+            .next()
+    }
+
+    /// Whether the next step of history is shared, and may be taken out of turn. It may not while
+    /// anything is queued, so that history starves no synced watch.
+    fn may_take_shared_step(&mut self) -> bool {
+        let is_free =
+            self.parts.is_none() && self.queue.len() == 0 && self.pauses.until().is_none();
+        let next = self.next_turn().map(|id| &self.behind[&id]);
+        is_free && next.is_some_and(|behind| behind.has_shared_step(self.step_limits(behind)))
+    }
+
+    /// Reads a step of history for the next watch that is behind.
+    fn read_step(&mut self) -> Option<WatchResponse> {
+        self.last_turn = self.next_turn()?;
+        let mut behind = self.behind.remove(&self.last_turn)?;
+        if let Some(reader) = behind.reader.take() {
+            self.parts = Some(Parts::new(behind.watcher, reader));
+            return None;
+        }
+        let Watcher { id, prev_kv, fragment, .. } = *behind.watcher;
+        let limits = self.step_limits(&behind);
+        let Read { step, next_is_large, revision } = match behind.read(&self.hub, limits) {
+            Ok(read) => read,
+            Err(Unreadable::Denied(why)) => return Some(self.denied(id, why.into())),
+            Err(Unreadable::Compacted(compacted)) => return Some(self.compacted(id, compacted)),
+        };
+        let Step { from, next, events } = step;
+        behind.watcher.set_next(next);
+        if next_is_large && events.is_empty() {
+            return self.begin_parts(behind.watcher);
+        }
         behind.pace.note(next - from, revision);
-        if next <= revision || !self.hub.join(&watcher) {
+        if next <= revision || !self.hub.join(&behind.watcher) {
             if behind.pace.has_pauses() {
-                self.pauses.note(&events, pause);
+                self.pauses.note(&events, self.hub.limits().pause);
             }
             self.behind.insert(id, behind);
         }
         if events.is_empty() {
-            return Ok(None);
+            return None;
         }
         let term = self.hub.handle().status().term;
         let revision = revision_before(next, revision);
@@ -417,7 +427,7 @@ impl WatchStream {
         let response =
             WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more };
         self.note_read(&response);
-        Ok(Some(response))
+        Some(response)
     }
 
     /// Begins to read the next revision of a watch, which is too large to be read at once.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::owners::Owners;
 
 /// The keys from `start` (inclusive) to `end` (exclusive, or unbounded).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Interval {
     /// The first key.
     pub start: Arc<[u8]>,

@@ -35,7 +35,7 @@ pub(crate) use sparse::SparseChanges;
 
 /// The keys of a watch, as etcd defines them: a single key, a bounded range or an open-ended range.
 /// Clones share the bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeySet {
     /// One key.
     One(Arc<[u8]>),

@@ -20,6 +20,7 @@ use super::queue::Item;
 use super::watcher::Watcher;
 use super::*;
 
+mod cohorts;
 mod headers;
 mod history;
 mod large;
