@@ -29,7 +29,15 @@ pub struct StoreHash {
 
 /// Computes the hash, for the store itself and for its snapshots.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Hasher(crc32fast::Hasher);
+pub(crate) struct Hasher {
+    crc: crc32fast::Hasher,
+    /// Short pieces that `crc` has not seen yet. They are hashed together, because each update of a
+    /// CRC has a fixed cost that exceeds the cost of copying them.
+    pending: Vec<u8>,
+}
+
+/// The most bytes that a [`Hasher`] holds back. They fit into the processor's fastest cache.
+const PENDING_BYTES_MAX: usize = 8 << 10;
 
 impl Hasher {
     /// Adds the next version.
@@ -44,23 +52,31 @@ impl Hasher {
             version.version.cast_unsigned(),
             version.lease.cast_unsigned(),
         ];
-        let mut fixed = [0; 56];
-        for (place, number) in fixed.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
-        }
-        self.0.update(&fixed);
-        self.0.update(version.key());
-        self.0.update(version.value());
+        self.update(numbers.map(u64::to_le_bytes).as_flattened());
+        self.update(version.key());
+        self.update(version.value());
     }
 
     /// Adds a chunk of a snapshot's metadata (such as leases or users) to the hash.
     pub(crate) fn add_section(&mut self, chunk: &[u8]) {
-        self.0.update(chunk);
+        self.update(chunk);
     }
 
     /// The hash of everything that was added.
-    pub(crate) fn finish(self) -> u32 {
-        self.0.finalize()
+    pub(crate) fn finish(mut self) -> u32 {
+        self.crc.update(&self.pending);
+        self.crc.finalize()
+    }
+
+    #[inline]
+    fn update(&mut self, bytes: &[u8]) {
+        if self.pending.len() + bytes.len() <= PENDING_BYTES_MAX {
+            self.pending.extend_from_slice(bytes);
+        } else {
+            self.crc.update(&self.pending);
+            self.pending.clear();
+            self.crc.update(bytes);
+        }
     }
 }
 
@@ -177,5 +193,28 @@ impl Store {
         let mut scan = HashScan::new(revision, self)?;
         while !scan.step(self, usize::MAX)? {}
         Ok(scan.finish())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::store::key_index::Fields;
+
+    use super::*;
+
+    #[test]
+    fn hash_is_the_crc_of_the_numbers_key_and_value_of_each_version() {
+        let (mut hasher, mut all) = (Hasher::default(), Vec::new());
+        let at = Revision { main: 3, sub: 4 };
+        let fields = Fields { at, create: 5, version: 6, lease: 7 };
+        for value_bytes in [0, 100, 5000, 5000, 1, PENDING_BYTES_MAX, 3 * PENDING_BYTES_MAX, 9] {
+            let value: Vec<u8> = (0..value_bytes).map(|place| place as u8).collect();
+            hasher.add(&Version::new(b"ab", &value, &fields, &mut Vec::new()));
+            all.extend(
+                [2, value_bytes as u64, 3, 4, 5, 6, 7].into_iter().flat_map(u64::to_le_bytes),
+            );
+            all.extend([b"ab", &value[..]].concat());
+            assert_eq!(hasher.clone().finish(), crc32fast::hash(&all), "after {value_bytes} bytes");
+        }
     }
 }
