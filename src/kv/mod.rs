@@ -65,6 +65,7 @@ mod store;
 // Reads and commands.
 mod charge;
 mod compaction;
+mod creation_order;
 mod lease;
 mod read;
 mod snapshot;
@@ -90,6 +91,7 @@ pub use command::codec::DecodeError;
 pub(crate) use command::validate::TXN_DEPTH_MAX;
 pub(crate) use command::validate::{TXN_OPS_CEILING, TXN_OPS_MAX};
 pub(crate) use command::write_request::WriteRequest;
+pub(crate) use creation_order::{CatchUp, CreatedKey, CreationOrder, prefix_end};
 pub use error::Error;
 pub(crate) use figures::StoreFigures;
 pub(crate) use lease::{LEASE_TTL_MAX_S, LeaseChange};

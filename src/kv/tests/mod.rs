@@ -16,6 +16,7 @@ mod codec;
 mod compaction;
 mod corruption;
 mod count;
+mod creation_order;
 mod lease;
 mod live_scan;
 mod model;
