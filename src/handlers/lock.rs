@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::kv::{DeleteRangeRequest, DeleteRangeResponse, Found};
 
-use super::concurrency::{self, Place, Taken};
+use super::concurrency::Acquired;
 use super::{Caller, Error, Outcome, Server};
 
 impl Server {
@@ -22,18 +22,10 @@ impl Server {
         name: &[u8],
         lease: i64,
     ) -> Result<Outcome<(i64, Bytes)>, Error> {
-        let lease = self.session(caller, lease).await?;
-        let prefix = concurrency::prefix(name);
-        let Taken { place, mut revision, waiting } =
-            self.take_place(caller, prefix, lease, None).await?;
-        if let Some(waiting) = waiting {
-            let held_at = self.wait_for_place(caller, &place).await?;
-            waiting.keep();
-            revision = held_at.ok_or(Error::SessionExpired)?;
-        }
-        let Place { key, .. } = place;
+        let acquired = self.acquire(caller, name, lease, None).await?;
+        let Acquired { place, held_at, .. } = acquired.ok_or(Error::SessionExpired)?;
         Ok(Outcome {
-            response: (revision, key),
+            response: (held_at, place.key),
             term: self.handle().status().term,
             reservation: None,
         })
