@@ -10,6 +10,8 @@
 
 mod abandoned;
 mod queues;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 
