@@ -132,15 +132,11 @@ fn change_role(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             if key.is_empty() || is_range && range_end <= key {
                 return Err(Error::InvalidAuthManagement);
             }
-            let mut role = auth.role(name)?.permissions.clone();
-            role.insert((key.clone(), range_end.clone()), *kind);
-            auth.set_role(name, Some(role));
+            auth.set_permission(name, &(key.clone(), range_end.clone()), Some(*kind))?;
         }
         AuthRequest::RoleRevokePermission { name, key, range_end } => {
-            let mut role = auth.role(name)?.permissions.clone();
-            let removed = role.remove(&(key.clone(), range_end.clone()));
+            let removed = auth.set_permission(name, &(key.clone(), range_end.clone()), None)?;
             removed.ok_or(Error::PermissionNotGranted)?;
-            auth.set_role(name, Some(role));
         }
         other => unreachable!("expected a request that changes a role, got {other:?}"),
     }
@@ -172,6 +168,6 @@ impl Auth {
             let kind = super::PermissionKind::ReadWrite;
             return Ok(AuthAnswer::Permissions(vec![Permission { kind, key, range_end }]));
         }
-        Ok(AuthAnswer::Permissions(super::permissions(role)))
+        Ok(AuthAnswer::Permissions(role.listed()))
     }
 }

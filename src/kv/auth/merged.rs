@@ -3,16 +3,19 @@
 //!
 //! The cache changes no result, so members need not agree on its content. Its size is bounded,
 //! because it could otherwise need memory for every pair of user and permission.
+//!
+//! A user's roles are merged only once searching them has cost as much as merging them. Otherwise
+//! every change of a role would make the user's next request read all of its permissions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{Allowed, Auth, User};
+use super::{Allowed, Auth, Role, User};
 
 /// A user with fewer roles is checked role by role, which is quick enough.
 const ROLES_MIN: usize = 16;
 
-/// The most permissions that all cached users have together. They take about 4 MiB.
+/// The most permissions that all cached users have together. They take up to 8 MiB.
 const PERMISSIONS_MAX: usize = 32 << 10;
 
 /// The cache. It is emptied by every change of users or roles.
@@ -23,8 +26,17 @@ pub(super) struct MergedRoles(Mutex<Entries>);
 struct Entries {
     /// The auth revision for which the entries hold.
     revision: u64,
-    by_user: BTreeMap<String, Arc<Allowed>>,
+    by_user: BTreeMap<String, Entry>,
     permissions: usize,
+}
+
+#[derive(Debug)]
+enum Entry {
+    /// The roles are searched one by one, for this many more checks.
+    Separate {
+        checks_left: usize,
+    },
+    Merged(Arc<Allowed>),
 }
 
 impl Auth {
@@ -37,20 +49,30 @@ impl Auth {
         if entries.revision != self.revision {
             *entries = Entries { revision: self.revision, ..Entries::default() };
         }
-        if let Some(known) = entries.by_user.get(name) {
-            return Some(Arc::clone(known));
+        let permissions = self.roles_of(user).map(Role::permissions);
+        if !entries.by_user.contains_key(name) {
+            // Charge at least the roles, so that the number of entries is bounded too.
+            let count = permissions.clone().map(BTreeMap::len).sum::<usize>().max(user.roles.len());
+            if count > PERMISSIONS_MAX - entries.permissions {
+                return None;
+            }
+            entries.permissions += count;
+            let checks_left = count / user.roles.len() - 1;
+            entries.by_user.insert(name.to_owned(), Entry::Separate { checks_left });
         }
-        let permissions = self.roles_of(user).flat_map(|role| &role.permissions);
-        let room = PERMISSIONS_MAX - entries.permissions;
-        // Charge at least the roles, so that the number of entries is bounded too.
-        let count = permissions.clone().take(room + 1).count().max(user.roles.len());
-        if count > room {
-            return None;
+        let entry = entries.by_user.get_mut(name)?;
+        match entry {
+            Entry::Merged(merged) => Some(Arc::clone(merged)),
+            Entry::Separate { checks_left: 0 } => {
+                let merged = Arc::new(Allowed::by(permissions.flatten()));
+                *entry = Entry::Merged(Arc::clone(&merged));
+                Some(merged)
+            }
+            Entry::Separate { checks_left } => {
+                *checks_left -= 1;
+                None
+            }
         }
-        let merged = Arc::new(Allowed::by(permissions));
-        entries.permissions += count;
-        entries.by_user.insert(name.to_owned(), Arc::clone(&merged));
-        Some(merged)
     }
 }
 
@@ -84,6 +106,19 @@ mod tests {
         let full = auth(3, PERMISSIONS_MAX / 2);
         let cached = ["user0", "user1", "user2", "user0"].map(|name| merged(&full, name).is_some());
         assert_eq!(cached, [true, true, false, true]);
+    }
+
+    #[test]
+    fn roles_are_merged_once_searching_them_has_cost_as_much_as_merging() {
+        let mut auth = auth(1, ROLES_MIN);
+        for nth in 0..2 * ROLES_MIN {
+            let (key, range_end) = (format!("key{nth}").into(), bytes::Bytes::new());
+            let permission = Some(Permission { kind: PermissionKind::Read, key, range_end });
+            let grant = AuthRequest::RoleGrantPermission { name: "role0".to_owned(), permission };
+            administer(&mut auth, &grant).expect("a valid request");
+        }
+        let is_merged = [(); 4].map(|()| merged(&auth, "user0").is_some());
+        assert_eq!(is_merged, [false, false, true, true]);
     }
 
     #[test]

@@ -21,16 +21,19 @@ mod permits;
 mod ranges;
 pub(crate) mod read;
 mod requests;
+mod role;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::error::Error;
+
 use self::merged::MergedRoles;
-use self::ranges::Ranges;
+use self::role::{Allowed, Permissions, Role};
 
 pub(super) use self::administration::administer;
 pub(super) use self::encoding::{put_request, read_request};
@@ -82,41 +85,6 @@ impl Default for Auth {
     }
 }
 
-/// The permissions of a role, by key and end of the range.
-type Permissions = BTreeMap<(Bytes, Bytes), PermissionKind>;
-
-#[derive(Debug)]
-struct Role {
-    permissions: Permissions,
-    /// The merged ranges of `permissions`, computed on first use.
-    allowed: OnceLock<Allowed>,
-}
-
-/// The merged key ranges that a role or a user may read and write.
-#[derive(Debug)]
-struct Allowed {
-    reads: Ranges,
-    writes: Ranges,
-}
-
-impl Allowed {
-    fn by<'a>(
-        permissions: impl Iterator<Item = (&'a (Bytes, Bytes), &'a PermissionKind)> + Clone,
-    ) -> Self {
-        let of = move |allows: fn(PermissionKind) -> bool| {
-            let ranges = permissions.clone().filter(|(_, kind)| allows(**kind));
-            Ranges::new(ranges.map(|(range, _)| range.clone()))
-        };
-        Self { reads: of(PermissionKind::reads), writes: of(PermissionKind::writes) }
-    }
-}
-
-impl Role {
-    fn allowed(&self) -> &Allowed {
-        self.allowed.get_or_init(|| Allowed::by(self.permissions.iter()))
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 struct User {
     /// The bcrypt hash of the password. An empty hash matches no password.
@@ -126,16 +94,6 @@ struct User {
     roles: BTreeSet<String>,
     /// The auth revision at which the password was last set. Earlier tokens are invalid.
     credential: u64,
-}
-
-/// The permissions of `role`, ordered by key.
-fn permissions(role: &Role) -> Vec<Permission> {
-    let permission = |((key, range_end), kind): (&(Bytes, Bytes), &PermissionKind)| Permission {
-        kind: *kind,
-        key: key.clone(),
-        range_end: range_end.clone(),
-    };
-    role.permissions.iter().map(permission).collect()
 }
 
 /// The data for verifying a user's passwords and tokens.
@@ -179,7 +137,7 @@ impl Auth {
     /// because the user has the role `root`.
     pub(crate) fn permissions_of(&self, name: &str) -> Option<Vec<Permission>> {
         let Some(user) = self.users.get(name) else { return Some(Vec::new()) };
-        (!user.roles.contains(ROOT)).then(|| self.roles_of(user).flat_map(permissions).collect())
+        (!user.roles.contains(ROOT)).then(|| self.roles_of(user).flat_map(Role::listed).collect())
     }
 
     fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Role> + Clone {
@@ -241,11 +199,10 @@ impl Auth {
     /// Inserts or replaces role `name`. `None` removes the role.
     fn set_role(&mut self, name: &str, permissions: Option<Permissions>) {
         let weight = |role: &Role| {
-            let ranges = role.permissions.keys();
-            let ranges = ranges.map(|(key, end)| ENTRY_BYTES + key.len() + end.len());
-            (ENTRY_BYTES + name.len() + ranges.sum::<usize>()) as u64
+            let ranges = role.permissions().keys().map(permission_bytes);
+            (ENTRY_BYTES + name.len()) as u64 + ranges.sum::<u64>()
         };
-        let role = permissions.map(|permissions| Role { permissions, allowed: OnceLock::new() });
+        let role = permissions.map(Role::new);
         self.bytes += role.as_ref().map_or(0, weight);
         let before = match role {
             Some(role) => self.roles.insert(name.to_owned(), role),
@@ -253,6 +210,24 @@ impl Auth {
         };
         self.bytes -= before.as_ref().map_or(0, weight);
     }
+
+    /// Sets the permission of role `name` on `range`. `None` removes the permission. Returns the
+    /// former one.
+    fn set_permission(
+        &mut self,
+        name: &str,
+        range: &(Bytes, Bytes),
+        kind: Option<PermissionKind>,
+    ) -> Result<Option<PermissionKind>, Error> {
+        let before = self.roles.get_mut(name).ok_or(Error::RoleNotFound)?.set(range, kind);
+        self.bytes += kind.map_or(0, |_| permission_bytes(range));
+        self.bytes -= before.map_or(0, |_| permission_bytes(range));
+        Ok(before)
+    }
+}
+
+fn permission_bytes((key, range_end): &(Bytes, Bytes)) -> u64 {
+    (ENTRY_BYTES + key.len() + range_end.len()) as u64
 }
 
 /// Shows whether authentication is on, without taking the store's lock. Clones share the state.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::kv::command::codec::{Reader, put_bytes, put_u64};
 use crate::kv::snapshot::error::SnapshotError;
 
-use super::{Auth, FIRST_REVISION, Permission, PermissionKind, Permissions, User, permissions};
+use super::{Auth, FIRST_REVISION, Permission, PermissionKind, Permissions, User};
 
 /// A user, in the form used to import from and export to other snapshot formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Auth {
 
     /// All roles with their permissions, by name.
     pub(crate) fn roles(&self) -> impl Iterator<Item = (String, Vec<Permission>)> + '_ {
-        self.roles.iter().map(|(name, role)| (name.clone(), permissions(role)))
+        self.roles.iter().map(|(name, role)| (name.clone(), role.listed()))
     }
 
     /// Encodes the auth settings, roles and users for a snapshot, one row at a time. The callback
@@ -87,8 +87,8 @@ impl Auth {
         }
         for (name, role) in &self.roles {
             put_bytes(&mut out, name.as_bytes());
-            put_u64(&mut out, role.permissions.len() as u64);
-            for ((key, range_end), kind) in &role.permissions {
+            put_u64(&mut out, role.permissions().len() as u64);
+            for ((key, range_end), kind) in role.permissions() {
                 put_bytes(&mut out, key);
                 put_bytes(&mut out, range_end);
                 out.push(kind.number());
