@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use crate::net::address::HostPort;
 
 use super::addresses::{self, Endpoint, Listen};
+use super::member_name;
 use super::node::{self, Config};
 use super::{
     AutoCompaction, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id, memory,
@@ -85,7 +86,8 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     Some(Config {
         node_id: identity.id,
         node_id_is_auto: identity.is_auto,
-        data_dir: data_dir.unwrap_or_else(|| PathBuf::from("data").join(&identity.name)),
+        data_dir: data_dir
+            .unwrap_or_else(|| PathBuf::from("data").join(member_name::file_name(&identity.name))),
         node_name: identity.name,
         role: role?,
         pod,
@@ -183,7 +185,8 @@ fn identity(reader: &mut Reader) -> Option<Identity> {
         "auto" => Ok(None),
         _ => value::node_id(raw).map(Some),
     });
-    let name = reader.get("RAFT_NODE_NAME", value::node_name);
+    let name = reader.get("RAFT_NODE_NAME", member_name::parse);
+    reader.warnings.extend(name.as_deref().and_then(member_name::warning));
     if let Some(id) = id? {
         let name = name.unwrap_or_else(|| format!("node{id}"));
         return Some(Identity { id, is_auto: false, name });

@@ -222,7 +222,7 @@ fn normal_name(name: &str) -> String {
 }
 
 /// Strips surrounding whitespace and matching quotes from `raw`.
-fn bare(raw: &str) -> &str {
+pub(super) fn bare(raw: &str) -> &str {
     const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
     let mut text = raw.trim();
     while let Some(inside) =

@@ -21,6 +21,7 @@ mod check;
 mod clients;
 mod environment;
 mod fault;
+pub(crate) mod member_name;
 mod memory;
 mod names;
 mod node;

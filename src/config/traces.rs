@@ -30,7 +30,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Traces> {
         reader.fault(ADDRESS, "a collector without TLS: traces are not sent over https");
     }
     let samples = reader.get(SAMPLES, |raw| value::integer(0..=MILLION, "requests", raw));
-    let service_name = reader.get(SERVICE_NAME, value::node_name);
+    let service_name = reader.get(SERVICE_NAME, value::service_name);
     if !reader.is_set(ADDRESS) {
         for name in [SAMPLES, SERVICE_NAME] {
             if reader.is_set(name) {

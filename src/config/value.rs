@@ -224,8 +224,8 @@ fn shown(bytes: u64) -> String {
     unit.map_or_else(|| bytes.to_string(), |(name, unit)| format!("{}{name}", bytes / unit))
 }
 
-/// A human-readable name that is also safe as the last component of a path.
-pub(super) fn node_name(raw: &str) -> Result<String, String> {
+/// The name of a service in traces.
+pub(super) fn service_name(raw: &str) -> Result<String, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let fits =
         raw.len() <= NAME_CHARS_MAX && raw.bytes().all(plain) && !raw.starts_with(['.', '-']);

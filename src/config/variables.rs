@@ -61,7 +61,7 @@ pub static VARIABLES: [Variable; 105] = [
         "1",
         "the id of this member: a positive integer, never reused; or `auto`",
     ),
-    derived("RAFT_NODE_NAME", "node<ID>", "the name that `member list` shows"),
+    derived("RAFT_NODE_NAME", "node<ID>", "the name that `member list` shows: any printable text"),
     derived(
         "RAFT_PEERS",
         "itself alone",

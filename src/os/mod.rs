@@ -3,6 +3,7 @@
 
 pub(crate) mod durable;
 pub(crate) mod errands;
+pub(crate) mod shell;
 pub(crate) mod sync;
 pub(crate) mod tcp;
 pub(crate) mod threads;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::cli::local_path;
 use crate::config::{refuse_url, switch};
 use crate::net::tls::{Dialling, client_config, system_config, unverified_config};
+use crate::os::shell;
 
 /// etcdctl's flags for a connection.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -158,7 +159,7 @@ impl Connection {
             ("insecure-skip-tls-verify", insecure_skip_tls_verify.map(|is_on| is_on.to_string())),
         ];
         let flag = |(name, value): (&str, Option<String>)| {
-            Some(format!(" --{name}={}", shell_word(&value?)))
+            Some(format!(" --{name}={}", shell::word(&value?)))
         };
         given.into_iter().filter_map(flag).collect()
     }
@@ -168,14 +169,6 @@ impl Connection {
         let has_inline_password = self.user.as_ref().is_some_and(|user| user.contains(':'));
         has_inline_password || self.password.is_some() || self.auth_jwt_token.is_some()
     }
-}
-
-fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:,@".contains(&byte);
-    if text.bytes().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 impl TlsFlags {

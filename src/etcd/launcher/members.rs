@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::config::member_id;
+use crate::config::{member_id, member_name};
 
 use super::translation::Translation;
 use super::url::{self, Url};
@@ -29,6 +29,14 @@ pub(super) fn translate(
     is_revert: bool,
 ) -> Option<bool> {
     let name = name(translation);
+    // Check the name here: the variable would lose blanks and quotes, and so get another id.
+    if let Err(expected) = member_name::parse(&name) {
+        translation.refuse("name", &format!("it is {name:?}, but expected {expected}"));
+    } else if name.contains(" #") && !translation.has("data-dir") {
+        let reason = "the data directory would seem to end in a comment. Put a comment on a line \
+                      of its own, or give --data-dir";
+        translation.refuse("name", reason);
+    }
     let token = translation.text("initial-cluster-token");
     translation.set("RAFT_NODE_NAME", &name);
     translation.set("RAFT_NODE_ID", "auto");
@@ -99,7 +107,12 @@ fn name(translation: &mut Translation) -> String {
 
 /// etcd's data directory.
 pub(super) fn data_dir(translation: &mut Translation) -> String {
-    translation.text("data-dir").unwrap_or_else(|| format!("{}.etcd", name(translation)))
+    translation.text("data-dir").unwrap_or_else(|| {
+        let name = name(translation);
+        // Begin with `./` where the variable's checks would see a URL, a quote or a home directory.
+        let is_plain = name.starts_with('/') || member_name::file_name(&name) == name;
+        format!("{}{name}.etcd", if is_plain { "" } else { "./" })
+    })
 }
 
 /// Whether etcd's data `directory` contains data of etcd or of raft-node.

@@ -162,3 +162,28 @@ fn skip_client_san_verification_takes_effect_only_in_the_peer_tls_section() {
         assert_eq!(of_file(format!("{file}{more}")).peer_tls_options.caller_names, names, "{more}");
     }
 }
+
+#[test]
+fn any_printable_name_has_etcds_default_directory() {
+    for name in ["büro-1", "eu/a", "/no/a", "~a", "s3://a", "me@host:a", "$a", "'t Hof", "a#1"] {
+        let config = of_file(&format!("name: {name:?}"));
+        assert_eq!(config.node_name, name);
+        let here = std::path::Path::new(".");
+        assert_eq!(here.join(&config.data_dir), here.join(format!("{name}.etcd/raft-node")));
+    }
+}
+
+#[test]
+fn name_that_a_variable_would_change_is_refused() {
+    for name in [" a", "'a'", "a\r"] {
+        let refusal = from_file(format!("name: {name:?}"), "").expect_err(name);
+        assert!(refusal.contains("is refused") && refusal.contains("remove"), "{refusal}");
+    }
+}
+
+#[test]
+fn name_that_seems_to_end_in_a_comment_needs_a_data_directory() {
+    let refusal = from_file("name: 'a #1'", "").expect_err("no data directory");
+    assert!(refusal.contains("give --data-dir"), "{refusal}");
+    assert_eq!(of_file("name: 'a #1'\ndata-dir: /no/a").node_name, "a #1");
+}

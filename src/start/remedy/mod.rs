@@ -6,6 +6,7 @@ mod objects;
 
 use crate::config::Config;
 use crate::net::tls::PeerIdentity;
+use crate::os::shell;
 use crate::raft::NodeId;
 use crate::storage::Fence;
 
@@ -207,14 +208,12 @@ impl Action {
                 )
             }
             Self::TakeAddedId => {
-                format!("set RAFT_NODE_ID=auto and RAFT_NODE_NAME={}", config.node_name)
+                format!(
+                    "set RAFT_NODE_ID=auto and RAFT_NODE_NAME={}",
+                    shell::word(&config.node_name)
+                )
             }
-            Self::AddMember => format!(
-                "run `etcdctl member add {} --peer-urls={}{}`",
-                config.node_name,
-                url(config, config.peer_advertise.as_str()),
-                if config.role.joins_as_replica { " --learner" } else { "" }
-            ),
+            Self::AddMember => format!("run `{}`", member_add(config)),
             Self::UpdateAddress(id) => format!(
                 "run `etcdctl member update {:x} --peer-urls={}`",
                 id.get(),
@@ -320,4 +319,35 @@ impl Action {
 
 fn url(config: &Config, address: &str) -> String {
     format!("{}://{address}", if config.peer_tls.is_some() { "https" } else { "http" })
+}
+
+/// The command that adds this member to its cluster.
+fn member_add(config: &Config) -> String {
+    let name = shell::word(&config.node_name);
+    let learner = if config.role.joins_as_replica { " --learner" } else { "" };
+    let flags = format!("--peer-urls={}{learner}", url(config, config.peer_advertise.as_str()));
+    // etcdctl would read a name that begins with a hyphen as a flag.
+    if config.node_name.starts_with('-') {
+        format!("etcdctl member add {flags} -- {name}")
+    } else {
+        format!("etcdctl member add {name} {flags}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advised_command_passes_any_name_as_one_argument() {
+        for (name, arguments) in [
+            ("node1", "node1 --peer-urls=http://a:1"),
+            ("a b; c", "'a b; c' --peer-urls=http://a:1"),
+            ("-a", "--peer-urls=http://a:1 -- -a"),
+        ] {
+            let pairs = [("RAFT_NODE_NAME", name), ("RAFT_PEER_ADVERTISE", "a:1")];
+            let config = Config::from_pairs(pairs).expect("valid settings");
+            assert_eq!(member_add(&config), format!("etcdctl member add {arguments}"));
+        }
+    }
 }

@@ -281,3 +281,14 @@ async fn registration_service_reports_a_lost_leader_in_its_heartbeat() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_with_any_printable_name_is_listed_and_shown_under_that_name() {
+    const NAME: &str = r#"../büro "1" <b>\"#;
+    let mut cluster = Cluster::start(Options::single().env("RAFT_NODE_NAME", NAME)).await;
+    let client = cluster.client(1).clone();
+    let listed =
+        client.timely(client.members().member_list(pb::MemberListRequest::default())).await;
+    assert_eq!(listed.expect("a list").members[0].name, NAME);
+    assert_eq!(cluster.status_page(1).await["name"], NAME);
+}

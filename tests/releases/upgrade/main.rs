@@ -4,6 +4,7 @@
 mod applicants;
 mod forced;
 mod logins;
+mod names;
 mod scenarios;
 
 use scenarios::previous_release;
@@ -60,4 +61,10 @@ async fn members_of_this_and_the_previous_release_can_join_through_each_other() 
 #[ignore = "needs the previous release"]
 async fn upgraded_member_makes_a_former_peer_exit_after_force_new_cluster() {
     forced::upgraded_member_stops_old_machine(previous_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous release"]
+async fn previous_release_keeps_running_beside_a_member_with_any_printable_name() {
+    names::earlier_members_show_a_name_that_they_would_refuse(previous_release()).await;
 }

@@ -14,6 +14,7 @@ use time::{Date, Month, OffsetDateTime, Time};
 use tonic::Status;
 
 use crate::backup::{self, Content, OnDisk};
+use crate::config::member_name;
 use crate::os::durable::sync_directory;
 use crate::os::threads::off_loop;
 use crate::os::{self, Space};
@@ -100,7 +101,8 @@ pub(super) async fn run_blocking<T: Send + 'static>(
 /// order of the names is the order in time. Backups of other members or clusters are never touched.
 #[derive(Clone, Debug)]
 pub(super) struct Names {
-    node_name: String,
+    /// The member's name as a part of a file name.
+    member: String,
     prefix: String,
 }
 
@@ -121,7 +123,11 @@ pub(super) struct Latest {
 
 impl Names {
     pub(super) fn new(node_name: &str, cluster_id: u64) -> Self {
-        Self { node_name: node_name.to_owned(), prefix: format!("{node_name}-{cluster_id:016x}-") }
+        Self::of_cluster(member_name::file_name(node_name), cluster_id)
+    }
+
+    fn of_cluster(member: String, cluster_id: u64) -> Self {
+        Self { prefix: format!("{member}-{cluster_id:016x}-"), member }
     }
 
     fn name(&self, unix_s: i64) -> String {
@@ -185,8 +191,9 @@ impl Names {
     pub(super) fn ahead_in_any_cluster(&self, dir: &Path, revision: i64) -> Option<Ahead> {
         let own_backup_ahead = |entry: io::Result<fs::DirEntry>| {
             let name = entry.ok()?.file_name().into_string().ok()?;
-            let id = name.strip_prefix(&self.node_name)?.get(1..17)?;
-            Self::new(&self.node_name, u64::from_str_radix(id, 16).ok()?).parse(&name)?;
+            let id = name.strip_prefix(&self.member)?.get(1..17)?;
+            Self::of_cluster(self.member.clone(), u64::from_str_radix(id, 16).ok()?)
+                .parse(&name)?;
             ahead(dir.join(name), revision)
         };
         fs::read_dir(dir).ok()?.filter_map(own_backup_ahead).max_by_key(|ahead| ahead.revision)
@@ -402,6 +409,18 @@ mod tests {
         for wrong in ["20261320T040000Z.db", "20261220T040000Z.db.tmp", "20261220T04Z.db", "é.db"]
         {
             assert_eq!(names.parse(&format!("node-1-00000000000000c1-{wrong}")), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn backup_of_a_member_with_any_name_stays_in_its_directory_and_is_found_again() {
+        for name in ["../büro/1".to_owned(), "/".repeat(255)] {
+            let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new(&name, 1));
+            write(root.path(), &names, 10, 7);
+            assert_eq!(fs::read_dir(root.path()).expect("a directory").count(), 1);
+            let ahead = names.keep_ahead(root.path(), 1).expect("the marker's name fits too");
+            assert!(ahead.is_some());
+            assert_eq!(Names::new(&name, 2).ahead_in_any_cluster(root.path(), 1), ahead);
         }
     }
 
