@@ -216,6 +216,9 @@ impl Server {
         mut place: Place,
         put: PutRequest,
     ) -> Result<Written, Error> {
+        // Wait here, where a cancellation still prevents the write.
+        self.wait_for_root().await?;
+        self.wait_for_start().await?;
         let request_bytes = 2 * (place.prefix.len() + place.key.len() + put.value.len());
         let (server, caller) = (self.clone(), caller.clone());
         let write = Box::pin(async move {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, poll};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::abandoned::BACKLOG_BYTES_MAX;
 use super::*;
@@ -14,7 +14,7 @@ use crate::kv::{
     AuthRequest, Command, CompactionRequest, Envelope, LeaseGrantRequest, LeaseId,
     LeaseRevokeRequest, LogPosition, Machine, Permission, PermissionKind,
 };
-use crate::node::{Applied, Event, Handle, ReplyChannels};
+use crate::node::{Applied, Event, Handle, ReplyChannels, Status};
 use crate::raft::{Index, Term};
 
 /// The key that a call has won, or its error.
@@ -24,6 +24,7 @@ type Call = BoxFuture<'static, Result<Bytes, Error>>;
 struct Member {
     machine: Arc<RwLock<Machine>>,
     requests: mpsc::Receiver<Event<ReplyChannels>>,
+    status: watch::Sender<Arc<Status>>,
     server: Server,
     clean_up: BoxFuture<'static, ()>,
     /// The errors with which the next proposals fail.
@@ -46,8 +47,14 @@ impl Member {
         let memory = ResponseMemory::new(1 << 20, std::sync::mpsc::sync_channel(1).0);
         let server = Server { queues, ..Server::new(handle, memory) };
         let clean_up = server.clone().delete_abandoned_keys().boxed();
-        let member =
-            Self { machine, requests: ends.requests, server, clean_up, failures: Vec::new() };
+        let member = Self {
+            machine,
+            requests: ends.requests,
+            status: ends.status,
+            server,
+            clean_up,
+            failures: Vec::new(),
+        };
         for id in 1..=9 {
             member.apply(Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(id), ttl_s: 60 }));
         }
@@ -340,6 +347,17 @@ async fn call_that_is_cancelled_while_it_wins_leaves_the_lock_to_its_retry() {
     member.assert_wins(member.lock(1), "q/1").await;
     member.delete_abandoned_keys().await;
     assert_eq!(member.keys(), ["q/1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_is_cancelled_while_its_member_starts_takes_no_lock() {
+    let mut member = Member::new();
+    member.status.send_modify(|status| Arc::make_mut(status).applied_at_start = false);
+    let mut call = member.lock(1);
+    assert!(poll!(&mut call).is_pending());
+    drop(call);
+    member.delete_abandoned_keys().await;
+    member.assert_wins(member.lock(2), "q/2").await;
 }
 
 #[tokio::test(start_paused = true)]
