@@ -18,6 +18,10 @@ use super::{Caller, Consistency, Error, ReadPermit, Reservation, Server};
 /// The number of keys in the first chunk, as in etcd.
 const FIRST_CHUNK_KEYS: usize = 10;
 
+/// A chunk has at most this many times the keys of the one before, because few keys say little
+/// about the size of the next. The second chunk can complete a page of Kubernetes, 500 keys.
+const GROWTH_MAX: usize = 50;
+
 /// A range being read in chunks.
 pub(crate) struct RangeStream {
     server: Server,
@@ -111,26 +115,25 @@ impl RangeStream {
             self.rest.revision = header;
         }
         response.revision = header;
+        // The chunk has counted from its own first key.
+        response.count += self.streamed_keys;
         self.advance(&response);
         self.ended = !response.more || (self.limited && self.rest.limit == 0);
-        if self.ended && !self.rest.count_only {
-            let uncounted = if response.more { self.count_rest().await? } else { 0 };
-            response.count = self.streamed_keys + uncounted;
-        }
         let term = self.server.handle().status().term;
         Ok(Some(RangeChunk { response, last: self.ended, term, reservation }))
     }
 
     /// Reads one chunk. A count or a single key always takes just one chunk.
+    ///
+    /// The chunk that reaches the limit is an ordinary page, which counts the rest of the range.
+    /// Kubernetes opens a stream for each page of a list, and a page reuses the count of the last.
     async fn read(&self) -> Result<(RangeResponse<Found>, Option<Reservation>), Error> {
         let reader = self.server.reader(&self.caller);
         let request = self.rest.clone();
-        if request.count_only || request.range_end.is_empty() {
+        let chunk_keys = i64::try_from(self.chunk_keys).unwrap_or(i64::MAX);
+        let reaches_limit = self.limited && request.limit <= chunk_keys;
+        if request.count_only || request.range_end.is_empty() || reaches_limit {
             return reader.range(request).await;
-        }
-        let mut chunk_keys = i64::try_from(self.chunk_keys).unwrap_or(i64::MAX);
-        if self.limited {
-            chunk_keys = chunk_keys.min(request.limit);
         }
         reader.first_keys(RangeRequest { limit: chunk_keys, ..request }).await
     }
@@ -152,17 +155,9 @@ impl RangeStream {
         }
         let request_bytes_max = self.server.handle().limits().request_bytes_max as u64;
         let bytes_aim = request_bytes_max.min(self.server.response_memory().bytes_max() / 4);
-        let bytes = chunk.kvs.held_bytes();
-        if bytes < bytes_aim / 2 {
-            self.chunk_keys = self.chunk_keys.saturating_mul(2);
-        } else if bytes > bytes_aim.saturating_mul(2) {
-            self.chunk_keys = (self.chunk_keys / 2).max(1);
+        if let Some(key_bytes) = chunk.kvs.held_bytes().checked_div(keys.cast_unsigned()) {
+            let fitting = usize::try_from(bytes_aim / key_bytes).unwrap_or(usize::MAX);
+            self.chunk_keys = fitting.clamp(1, self.chunk_keys.saturating_mul(GROWTH_MAX));
         }
-    }
-
-    async fn count_rest(&self) -> Result<i64, Error> {
-        let request = RangeRequest { count_only: true, limit: 0, ..self.rest.clone() };
-        let (response, _) = self.server.reader(&self.caller).range(request).await?;
-        Ok(response.count)
     }
 }

@@ -1,4 +1,5 @@
-//! Tests that `RangeStream` returns the same keys and totals as `Range`.
+//! Tests that `RangeStream` returns the same keys and totals as `Range`, also for the calls of
+//! Kubernetes 1.37 (`k8s.io/apiserver/pkg/storage/etcd3`).
 
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -10,7 +11,9 @@ use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use crate::handlers::{self, Caller, Consistency};
 
-use super::{RESPONSE_MEMORY_BYTES, all, assert_refused, get, kilobytes, member, put};
+use super::{
+    REQUEST_BYTES_MAX, RESPONSE_MEMORY_BYTES, all, assert_refused, get, kilobytes, member, put,
+};
 
 /// Calls `RangeStream`, and collects all of its messages.
 async fn messages(
@@ -124,4 +127,69 @@ async fn range_stream_refuses_custom_sort_orders_and_revision_filters() {
     let future = pb::RangeRequest { revision: 99, ..all() };
     let text = "etcdserver: mvcc: required revision is a future revision";
     assert_refused(messages(&mut kv, future).await, Code::OutOfRange, text);
+}
+
+/// A page as Kubernetes asks for it: the first key, the end of the prefix, the revision of the
+/// first page, and a limit.
+fn page(key: &[u8], revision: i64, limit: i64) -> pb::RangeRequest {
+    let (key, range_end) = (key.to_vec().into(), "kez".into());
+    pb::RangeRequest { key, range_end, revision, limit, ..pb::RangeRequest::default() }
+}
+
+/// Kubernetes stops reading at the message that fills its page, and takes the revision, `count` and
+/// `more` from that message. It treats an empty message before the last as an error.
+#[tokio::test]
+async fn streamed_pages_of_kubernetes_equal_unary_pages_while_keys_change() {
+    let node = member(true).await;
+    let mut kv = KvClient::new(node.client);
+    kilobytes(&mut kv, 150).await;
+    // The limits end a page at the end of a chunk, within a chunk, and at the end of the range.
+    for limit in [10, 25, 75, 500] {
+        let mut request = page(b"key", 0, limit);
+        loop {
+            let streamed = messages(&mut kv, request.clone()).await.expect("done");
+            assert!(streamed.iter().all(|message| !message.kvs.is_empty()), "{request:?}");
+            let whole = kv.range(request.clone()).await.expect("done").into_inner();
+            assert_eq!(joined(streamed), whole, "{request:?}");
+            if !whole.more {
+                break;
+            }
+            let last = &whole.kvs.last().expect("a full page").key;
+            let first_revision = whole.header.expect("present").revision;
+            let revision = if request.revision == 0 { first_revision } else { request.revision };
+            request = page(&[&last[..], b"\0"].concat(), revision, limit);
+            kv.put(put("key0149", "later")).await.expect("done");
+        }
+    }
+}
+
+#[tokio::test]
+async fn stream_of_an_empty_prefix_has_one_message_with_the_revision() {
+    let node = member(true).await;
+    let streamed = messages(&mut KvClient::new(node.client), page(b"key", 0, 0)).await;
+    let [only] = &streamed.expect("done")[..] else { panic!("expected one message") };
+    assert_eq!((only.header.expect("present").revision, only.count, only.more), (1, 0, false));
+}
+
+#[tokio::test]
+async fn streamed_page_counts_the_rest_of_the_range_in_the_read_of_its_last_chunk() {
+    let node = member(true).await;
+    let mut kv = KvClient::new(node.client.clone());
+    kilobytes(&mut kv, 100).await;
+    let reads = || node.server.handle().with_store(|store| store.operations().ranges);
+    let before = reads();
+    let streamed = messages(&mut kv, page(b"key", 0, 50)).await.expect("done");
+    assert_eq!(reads() - before, streamed.len() as u64);
+    assert_eq!(joined(streamed).count, 100);
+}
+
+#[tokio::test]
+async fn chunks_after_the_first_are_about_as_large_as_a_request() {
+    let node = member(true).await;
+    let mut kv = KvClient::new(node.client);
+    kilobytes(&mut kv, 200).await;
+    let streamed = messages(&mut kv, all()).await.expect("done");
+    let sizes: Vec<_> = streamed.iter().map(|message| message.kvs.len() << 10).collect();
+    let fits = |bytes: &usize| (REQUEST_BYTES_MAX / 2..=REQUEST_BYTES_MAX).contains(bytes);
+    assert!(sizes.len() > 2 && sizes[1..sizes.len() - 1].iter().all(fits), "{sizes:?}");
 }

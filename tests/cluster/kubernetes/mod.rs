@@ -1,8 +1,11 @@
 //! Tests the cluster with a simulated Kubernetes API server at each member while two leaders fail.
-//! Each server makes conditional writes, lists in pages, keeps a watch cache and compacts.
+//! Each server makes conditional writes, lists in pages, keeps a watch cache and compacts. Some
+//! list by `RangeStream`, as Kubernetes does from 1.37 on.
 //!
 //! The requests are those of `k8s.io/apiserver/pkg/storage/etcd3`. The test fails if a cache finds
 //! that an event is missing, repeated or out of order, or has the wrong previous value.
+
+mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,7 +31,8 @@ const PREFIX: &str = "/registry/pods/";
 const PREFIX_END: &str = "/registry/pods0";
 const COMPACT_KEY: &str = "compact_rev_key";
 const OBJECTS: usize = 24;
-const PAGE: i64 = 5;
+/// A streamed page of this size has two messages.
+const PAGE: i64 = 11;
 const WRITERS_PER_MEMBER: usize = 2;
 /// The number of acknowledged changes between two compactions by one API server.
 const COMPACT_EVERY: usize = 40;
@@ -118,12 +122,44 @@ impl Shared {
 struct ApiServer {
     member: Client,
     lease: i64,
+    /// Whether the server lists by `RangeStream`.
+    streams: bool,
     shared: Arc<Shared>,
+}
+
+/// Requests the objects from the first on. A limit of 0 means all of them.
+fn objects(limit: i64) -> pb::RangeRequest {
+    let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
+    pb::RangeRequest { key, range_end, limit, ..pb::RangeRequest::default() }
+}
+
+/// Reads the rest of a stream. Only its last message may have a header or lack keys.
+async fn merged(
+    mut stream: Streaming<pb::RangeStreamResponse>,
+) -> Result<pb::RangeResponse, Status> {
+    let mut whole = pb::RangeResponse::default();
+    while let Some(message) = stream.message().await? {
+        let mut chunk = message.range_response.expect("every message has a response");
+        assert!(whole.header.is_none(), "a message after the header");
+        assert!(chunk.header.is_some() || !chunk.kvs.is_empty(), "an empty message");
+        whole.kvs.append(&mut chunk.kvs);
+        whole = pb::RangeResponse { kvs: whole.kvs, ..chunk };
+    }
+    assert!(whole.header.is_some(), "the stream has ended without a revision or an error");
+    Ok(whole)
 }
 
 impl ApiServer {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         self.member.timely(self.member.kv().range(request)).await
+    }
+
+    /// Reads one page of a list.
+    async fn page(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+        if !self.streams {
+            return self.range(request).await;
+        }
+        merged(self.member.timely(self.member.kv().range_stream(request)).await?).await
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
@@ -185,18 +221,12 @@ impl ApiServer {
         }
     }
 
-    /// Lists all objects page by page, at the revision of the first page.
-    async fn list(&self) -> Result<(i64, Objects), Status> {
-        let mut objects = Objects::new();
-        let mut page = pb::RangeRequest {
-            key: PREFIX.into(),
-            range_end: PREFIX_END.into(),
-            limit: PAGE,
-            ..pb::RangeRequest::default()
-        };
+    /// Lists all objects in pages of `limit`, at the revision of the first page.
+    async fn list(&self, limit: i64) -> Result<(i64, Objects), Status> {
+        let (mut page, mut objects) = (objects(limit), Objects::new());
         let mut total = None;
         loop {
-            let response = self.range(page.clone()).await?;
+            let response = self.page(page.clone()).await?;
             if page.revision == 0 {
                 page.revision = revision(response.header.as_ref());
             }
@@ -225,7 +255,7 @@ impl ApiServer {
     /// Lists objects until the test stops, and records each list.
     async fn keep_listing(self) {
         while !self.shared.stopped() {
-            if let Ok(list) = self.list().await {
+            if let Ok(list) = self.list(PAGE).await {
                 self.shared.lists.lock().expect("no task panics").push(list);
             }
             tokio::time::sleep(10 * PAUSE).await;
@@ -304,7 +334,8 @@ impl ApiServer {
         let mut cache = Cache::default();
         loop {
             if cache.must_list {
-                match self.list().await {
+                // With streams, a cache is filled by one call without a limit.
+                match self.list(if self.streams { 0 } else { PAGE }).await {
                     Ok((revision, objects)) => cache.replace(revision, objects),
                     Err(_) => tokio::time::sleep(PAUSE_AFTER_FAILURE).await,
                 }
@@ -473,9 +504,9 @@ async fn kubernetes_api_server_caches_stay_consistent_through_leader_failures() 
     let shared = Arc::new(Shared::default());
     let (announce, last) = watch::channel(None);
     let (mut tasks, mut caches) = (JoinSet::new(), JoinSet::new());
-    for member in cluster.clients() {
+    for (member, streams) in cluster.clients().iter().zip([true, true, false]) {
         let member = member.with_deadline(Duration::from_secs(1));
-        let server = ApiServer { member, lease, shared: Arc::clone(&shared) };
+        let server = ApiServer { member, lease, streams, shared: Arc::clone(&shared) };
         for writer in 0..WRITERS_PER_MEMBER {
             tasks.spawn(server.clone().write(writer));
         }
@@ -503,8 +534,8 @@ async fn kubernetes_api_server_caches_stay_consistent_through_leader_failures() 
     }
     harness::load::same_data(&cluster, &cluster.ids()).await;
     let member = cluster.client(1).clone();
-    let server = ApiServer { member, lease, shared: Arc::clone(&shared) };
-    let (revision, objects) = server.list().await.expect("there is a leader");
+    let server = ApiServer { member, lease, streams: false, shared: Arc::clone(&shared) };
+    let (revision, objects) = server.list(PAGE).await.expect("there is a leader");
     announce.send_replace(Some(revision));
     let (mut compared, mut progress, mut lists) = (0, 0, 0);
     while let Some(cache) =
