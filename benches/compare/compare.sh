@@ -143,6 +143,12 @@ measure_lists() {
     clientv3 -keys "$count" list
   done
   clientv3 -keys "$count" -churn list
+  # etcd has RangeStream only from 3.7 on.
+  local forms=pages,streamed-pages,stream
+  [[ $system == raft-node ]] || forms=pages
+  fill --keys "$count"
+  run list --endpoints "$ENDPOINTS" --forms "$forms"
+  run list --endpoints "$ENDPOINTS" --forms "$forms" --churn
 }
 
 measure_requests() {

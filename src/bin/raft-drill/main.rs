@@ -20,7 +20,7 @@ mod drills;
 mod lab;
 mod shared;
 
-use benchmarks::{bulk, echo, idle, leases, load, summary, watch, watchers};
+use benchmarks::{bulk, echo, idle, leases, lists, load, summary, watch, watchers};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use drills::{failover, game_day, probe};
 use raft_node::cli::client::{TlsFlags, parse_endpoints, variable};
@@ -36,7 +36,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The exit code of a wrong command line.
 const NOTES: &str = "\
-For benchmarks, each with --help: echo, fill, idle, lease, member, summary, watch, watchers
+For benchmarks, each with --help: echo, fill, idle, lease, list, member, summary, watch, watchers
 Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 inconclusive (this host was too busy)";
 
 /// Loads, drills and checks a cluster that speaks the etcd v3 API.
@@ -79,6 +79,9 @@ enum Command {
     /// Keep-alives of leases, or the expiry of many at once
     #[command(hide = true)]
     Lease(leases::LeaseArgs),
+    /// Lists as Kubernetes makes them: in pages, or in streams
+    #[command(hide = true)]
+    List(lists::ListArgs),
     /// CPU time and memory of idle members
     #[command(hide = true)]
     Idle(idle::IdleArgs),
@@ -141,6 +144,7 @@ fn main() -> ExitCode {
         Command::Watchers(args) => watchers::run(&args).map_err(RunError::from),
         Command::Echo(args) => echo::run(&args).map_err(RunError::from),
         Command::Lease(args) => leases::run(&args).map_err(RunError::from),
+        Command::List(args) => lists::run(&args).map_err(RunError::from),
         Command::Idle(args) => {
             idle::run(&args);
             Ok(())

@@ -4,6 +4,7 @@ pub mod bulk;
 pub mod echo;
 pub mod idle;
 pub mod leases;
+pub mod lists;
 pub mod load;
 mod measured;
 pub mod summary;

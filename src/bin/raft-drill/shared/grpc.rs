@@ -27,6 +27,8 @@ use tokio::task::JoinHandle;
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 /// `KV.Range`.
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
+/// `KV.RangeStream`.
+pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 /// `KV.Txn`.
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 /// `KV.DeleteRange`.
@@ -200,11 +202,29 @@ impl Link {
         path: &'static str,
         frames: Bytes,
     ) -> Result<Stream, CallError> {
+        self.begin_stream(path, frames, false).await
+    }
+
+    /// Makes a call that has one request and a stream of responses.
+    pub async fn server_stream(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<Stream, CallError> {
+        self.begin_stream(path, encode_frame(request), true).await
+    }
+
+    async fn begin_stream(
+        &self,
+        path: &'static str,
+        frames: Bytes,
+        ends_requests: bool,
+    ) -> Result<Stream, CallError> {
         let broken = |_: h2::Error| CallError::Broken;
         let sender = self.current.borrow().clone().ok_or(CallError::NotConnected)?;
         let mut sender = sender.ready().await.map_err(|_| CallError::NotConnected)?;
         let (answer, mut requests) = sender.send_request(self.head(path), false).map_err(broken)?;
-        requests.send_data(frames, false).map_err(broken)?;
+        requests.send_data(frames, ends_requests).map_err(broken)?;
         let answers = answer.await.map_err(broken)?.into_body();
         Ok(Stream { requests, answers, buffer: BytesMut::new() })
     }
@@ -221,7 +241,7 @@ impl Link {
     }
 }
 
-/// An open bidirectional stream.
+/// An open stream.
 pub struct Stream {
     requests: SendStream<Bytes>,
     answers: RecvStream,
