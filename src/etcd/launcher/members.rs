@@ -29,14 +29,7 @@ pub(super) fn translate(
     is_revert: bool,
 ) -> Option<bool> {
     let name = name(translation);
-    // Check the name here: the variable would lose blanks and quotes, and so get another id.
-    if let Err(expected) = member_name::parse(&name) {
-        translation.refuse("name", &format!("it is {name:?}, but expected {expected}"));
-    } else if name.contains(" #") && !translation.has("data-dir") {
-        let reason = "the data directory would seem to end in a comment. Put a comment on a line \
-                      of its own, or give --data-dir";
-        translation.refuse("name", reason);
-    }
+    check_name(translation, &name);
     let token = translation.text("initial-cluster-token");
     translation.set("RAFT_NODE_NAME", &name);
     translation.set("RAFT_NODE_ID", "auto");
@@ -103,6 +96,18 @@ pub(super) fn translate(
 
 fn name(translation: &mut Translation) -> String {
     translation.text("name").unwrap_or_else(|| "default".to_owned())
+}
+
+/// Refuses a name that would not pass through the variables unchanged. `RAFT_NODE_NAME` loses
+/// blanks and quotes, which would give the member another id.
+fn check_name(translation: &mut Translation, name: &str) {
+    if let Err(expected) = member_name::parse(name) {
+        translation.refuse("name", &format!("it is {name:?}, but expected {expected}"));
+    } else if name.contains(" #") && !translation.has("data-dir") {
+        let reason = "the data directory would seem to end in a comment. Put a comment on a line \
+                      of its own, or give --data-dir";
+        translation.refuse("name", reason);
+    }
 }
 
 /// etcd's data directory.

@@ -203,7 +203,7 @@ mod tests {
         let separate: BTreeSet<_> = (0..1000).map(own).collect();
         let enclosed = separate.iter().cloned().chain([("k".into(), "l".into())]).collect();
         for mut all in [separate, enclosed] {
-            let mut ranges = union(&Vec::from_iter(all.clone()));
+            let mut ranges = union(&all.iter().cloned().collect::<Vec<_>>());
             let (removed, read) = (own(500), std::cell::Cell::new(0));
             all.remove(&removed);
             ranges.remove(&Range::new(&removed.0, &removed.1), |start| {
@@ -213,7 +213,7 @@ mod tests {
                     .map(|(key, end)| Range::new(key, end))
             });
             assert!(read.get() <= 1, "{read:?}");
-            assert_eq!(ranges, union(&Vec::from_iter(all)));
+            assert_eq!(ranges, union(&all.into_iter().collect::<Vec<_>>()));
         }
     }
 
