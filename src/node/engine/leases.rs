@@ -5,7 +5,8 @@
 //! Any later leader extends every lease by an election timeout. So a reply is valid if it is given
 //! within an election timeout of the request. After that the request fails, and its sender retries.
 //! If a follower's request itself confirms the leader, the same argument holds from the time at
-//! which the follower sent it.
+//! which the follower sent it. While the leader's disk is slow, a request does not wait for entries
+//! that leave its leases unchanged.
 //!
 //! The lessor's expiries and checkpoints are proposed to the core directly, before the proposals of
 //! clients. They are never forwarded, because another leader has its own lease deadlines.
@@ -22,6 +23,7 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
 use super::Engine;
+use super::lessor::unapplied::UnappliedChanges;
 use super::lessor::{Due, LeaseTime, Lessor, LessorConfig, Renewal};
 use super::pending::{Pending, Tick};
 use super::reads::{PendingLeaseRequest, ReadWaiter};
@@ -70,6 +72,7 @@ pub(super) struct LeaseWork<T: Replies> {
     changes: Vec<LeaseChange>,
     /// The requests whose read index was applied since the last flush.
     confirmed: Vec<PendingLeaseRequest<T>>,
+    unapplied: UnappliedChanges,
     pub(super) awaiting_checkpoint: Pending<AwaitingCheckpoint, T::LeaseTimes>,
 }
 
@@ -82,6 +85,7 @@ impl<T: Replies> LeaseWork<T> {
             proposed: BTreeMap::new(),
             changes: Vec::new(),
             confirmed: Vec::new(),
+            unapplied: UnappliedChanges::default(),
             awaiting_checkpoint: Pending::default(),
         }
     }
@@ -236,6 +240,7 @@ impl<T: Replies> Engine<T> {
             return;
         }
         self.leases.proposed.clear();
+        self.leases.unapplied = UnappliedChanges::default();
         self.leases.clock = Clock::Uncommitted;
         let waiting = self.leases.awaiting_checkpoint.take(|_| true).into_iter();
         let waiting = waiting.map(|(_, reply)| Reply::LeaseTimes(reply));
@@ -248,8 +253,28 @@ impl<T: Replies> Engine<T> {
 
     pub(super) fn tick_leases(&mut self) {
         if self.leases.lessor.term().is_some() {
+            self.bypass_slow_disk();
             self.decide_leases();
         }
+    }
+
+    /// Releases the lease requests that wait only for entries that leave their leases unchanged.
+    /// Clients give a lease up if no answer comes within its TTL, and that can be shorter than the
+    /// time after which this leader transfers leadership.
+    fn bypass_slow_disk(&mut self) {
+        let is_slow = self.in_flight.longest_wait_ticks() > self.config.raft.heartbeat_ticks.into();
+        if !is_slow || self.leases.clock != Clock::Running {
+            return;
+        }
+        let unapplied = &mut self.leases.unapplied;
+        unapplied.update(&self.raft, self.applied);
+        let released = self.reads.release_early(|waiter, index| match waiter {
+            ReadWaiter::Store(_) => false,
+            ReadWaiter::Leases(pending) => {
+                pending.requests.iter().all(|request| unapplied.spare(request.lease, index))
+            }
+        });
+        self.reads_ready(released);
     }
 
     /// Proposes due expiries and checkpoints, if the core still leads in the lessor's term.
@@ -284,8 +309,8 @@ impl<T: Replies> Engine<T> {
 
     /// Postpones the expiry of the leases whose keep-alives wait here.
     ///
-    /// Example: the leader's disk hangs, so it applies nothing and answers no keep-alive. Its
-    /// followers would still commit the expiry.
+    /// Example: a keep-alive shares its batch with one for a lease whose grant the leader cannot
+    /// apply, because its disk hangs. The followers would still commit the expiry.
     fn postpone_awaited_leases(&mut self) {
         for waiter in self.reads.waiters() {
             let ReadWaiter::Leases(pending) = waiter else { continue };

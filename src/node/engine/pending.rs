@@ -62,6 +62,12 @@ impl<R, T> Pending<R, T> {
         self.take_if(|waiting| done(&waiting.request))
     }
 
+    /// Removes all requests that are `done`, and returns their reply channels.
+    pub(crate) fn take_replies(&mut self, done: impl Fn(&R, &T) -> bool) -> Vec<T> {
+        let taken = self.0.extract_if(.., |waiting| done(&waiting.request, &waiting.reply));
+        taken.map(|waiting| waiting.reply).collect()
+    }
+
     /// Removes all requests whose deadline has come.
     pub(crate) fn expired(&mut self, now: Tick) -> Vec<(R, T)> {
         self.take_if(|waiting| waiting.deadline <= now)

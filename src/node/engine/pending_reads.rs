@@ -180,6 +180,14 @@ impl<T> Reads<T> {
         self.take(|stage| matches!(stage, Stage::Until(until) if until <= index))
     }
 
+    /// Returns the reads that have their read index and, by `may_proceed`, need not wait until it
+    /// is applied.
+    pub(crate) fn release_early(&mut self, may_proceed: impl Fn(&T, Index) -> bool) -> Vec<T> {
+        self.pending.take_replies(
+            |stage, waiter| matches!(stage, Stage::Until(index) if may_proceed(waiter, *index)),
+        )
+    }
+
     /// Requeues the reads of the refused request `id`.
     pub(crate) fn refused(&mut self, id: RequestId) {
         self.requests.remove(&id);
@@ -236,8 +244,7 @@ impl<T> Reads<T> {
     }
 
     fn take(&mut self, done: impl Fn(Stage) -> bool) -> Vec<T> {
-        let taken = self.pending.take(|stage| done(*stage));
-        taken.into_iter().map(|(_, reply)| reply).collect()
+        self.pending.take_replies(|stage, _| done(*stage))
     }
 
     fn move_all(&mut self, from: impl Fn(Stage) -> bool, to: Stage) {

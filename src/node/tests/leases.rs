@@ -1,7 +1,9 @@
 //! Tests of lease expiry and keep-alives on a new leader.
 
 use super::*;
-use crate::kv::{LeaseChange, LeaseCheckpoint, LeaseId, LeaseRevokeRequest, LeaseState};
+use crate::kv::{
+    LeaseChange, LeaseCheckpoint, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, LeaseState,
+};
 use crate::node::LeaseRequest;
 use crate::raft::Term;
 
@@ -53,7 +55,7 @@ fn lease_expires_after_the_remaining_time_in_its_checkpoint() {
     assert!(revocations(&cluster) > 0, "one second and an election timeout are over");
 }
 
-/// The leader applies no further entry, as if its disk hung, and so cannot answer the request.
+/// The leader applies no further entry, and so cannot answer the request.
 #[test]
 fn lease_does_not_expire_while_its_keep_alive_waits_at_the_leader() {
     for keep_alive in [true, false] {
@@ -66,6 +68,34 @@ fn lease_does_not_expire_while_its_keep_alive_waits_at_the_leader() {
         cluster.tick(5 * TICKS_PER_SECOND);
         assert!(!cluster.heard.contains_key(&2));
         assert_eq!(revocations(&cluster) == 0, keep_alive);
+    }
+}
+
+#[test]
+fn keep_alive_waits_for_the_leaders_hung_disk_only_if_its_own_lease_has_changed() {
+    let revoke =
+        |id| Command::LeaseRevoke(LeaseRevokeRequest { id: LeaseId(id), expired_in: None });
+    let grant = |id| Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(id), ttl_s: 5 });
+    for (committed, lease, expected_ttl_s) in [
+        (data(1), 7, Some(1000)),
+        (revoke(8).encode(), 7, Some(1000)),
+        (revoke(7).encode(), 7, None),
+        (grant(8).encode(), 8, None),
+        (Bytes::from_static(b"\xff of a later release"), 7, None),
+    ] {
+        let (mut cluster, leader) = cluster();
+        let reset = LeaseCheckpoint { id: LeaseId(7), remaining_s: 0 };
+        apply(&mut cluster, leader, vec![LeaseChange::Checkpointed(reset)]);
+        cluster.hung.insert(id(leader));
+        cluster.give(leader, Event::Propose { data: committed.clone(), reply: 1 });
+        cluster.tick(1);
+        let requests = vec![LeaseRequest { lease: LeaseId(lease), keep_alive: true }];
+        cluster.give(leader, Event::LeaseTimes { requests, reply: 2 });
+        cluster.tick(20);
+        let expected = expected_ttl_s.map(|ttl_s| {
+            Heard::LeaseTimes(vec![Some(LeaseTime { granted_ttl_s: ttl_s, remaining_s: ttl_s })])
+        });
+        assert_eq!(cluster.heard.get(&2), expected.as_ref(), "{committed:?}");
     }
 }
 

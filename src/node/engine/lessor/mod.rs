@@ -24,6 +24,8 @@
 //!
 //! `engine::leases` holds the requests that wait, and checks that this member still leads.
 
+pub(super) mod unapplied;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::kv::{LeaseChange, LeaseCheckpoint, LeaseId, LeaseState};
