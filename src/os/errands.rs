@@ -2,7 +2,7 @@
 //! may hang (ADR 2).
 //!
 //! An *errand* is such work. The thread leaves the runtime for it, so no other thread has to wake
-//! up. A second thread, the *relief*, looks four times a second whether an errand is in progress,
+//! up. A second thread, the *relief*, looks five times a second whether an errand is in progress,
 //! and then runs the runtime until that errand has ended.
 
 use std::future::poll_fn;
@@ -21,9 +21,9 @@ use tokio::sync::{oneshot, watch};
 use super::sync::MutexExt;
 use super::threads::{SystemError, start_thread};
 
-/// The longest time for which a hung errand stops the runtime. It is below the shortest default
-/// election timeout.
-const RELIEF_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest time for which a hung errand stops the runtime. By default, a leader steps down
+/// after 300 ms without an answer.
+const RELIEF_INTERVAL: Duration = Duration::from_millis(200);
 
 type Errand = Box<dyn FnOnce() + Send>;
 

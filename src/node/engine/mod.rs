@@ -316,8 +316,9 @@ impl<T: Replies> Engine<T> {
                 self.raft.tick();
             }
             self.in_flight.tick();
-            self.tick_stalls();
         }
+        // Count late ticks too, as the deadlines of requests do.
+        self.tick_stalls();
         // Deadlines are coarse: checking all requests every few ticks is enough.
         if self.now.is_multiple_of(8) {
             self.expire();

@@ -183,6 +183,18 @@ fn follower_that_gets_only_heartbeats_is_behind_without_a_request_of_its_own() {
 }
 
 #[test]
+fn follower_that_is_short_of_cpu_notices_its_lag_as_soon_as_its_requests_time_out() {
+    let (mut cluster, leader, [starved, _]) = led();
+    cluster.loses_entries.insert(id(starved));
+    cluster.propose(leader, 1);
+    for _ in 0..OUTAGE_TICKS / 2 {
+        cluster.give(starved, Event::LateTick);
+        cluster.tick(1);
+    }
+    assert_eq!(cluster.members[&id(starved)].lag(), Lag::Behind);
+}
+
+#[test]
 fn follower_that_was_cut_off_is_not_able_until_it_has_caught_up() {
     let (mut cluster, leader, [absent, healthy]) = led();
     cluster.down.insert(id(absent));
