@@ -189,8 +189,8 @@ impl Server {
     }
 }
 
-/// Why this member's watches miss the cluster's changes, if they do. A member without a leader
-/// cannot tell, so as in etcd it ends only the watches that require a leader.
+/// Why this member's watches miss the cluster's changes, if they do. A member that reaches no
+/// ready voter cannot tell, so as in etcd it ends only the watches that require a leader.
 pub(super) fn standstill(status: &Status) -> Option<Error> {
     if status.halted_before.is_some() {
         Some(RequestError::ApplyHalted.into())

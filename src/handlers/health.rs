@@ -84,14 +84,8 @@ impl HealthMonitor {
     fn publish_health(&self) {
         let Shared { handle, health, .. } = &*self.0;
         let results = |status: &Status| {
-            let has_leader = status.leader.is_some();
-            (
-                status.alive,
-                status.is_ready(),
-                status.leader_confirmed,
-                status.shutting_down,
-                has_leader,
-            )
+            let leader = (status.leader.is_some(), status.has_lost_leader);
+            (status.alive, status.is_ready(), status.leader_confirmed, status.shutting_down, leader)
         };
         health.send_if_modified(|published| {
             let status = handle.status();

@@ -81,6 +81,10 @@ impl Diversion<'_> {
         if let Some(upstream) = search().await {
             return Destination::Peer(upstream);
         }
+        // A start is left out, because the refusals of its first moments are ordinary.
+        if self.is_confidential && self.server.refuse_at_fault().is_err() {
+            self.forwarder.inspect(|forwarder| forwarder.warn_of_secrets());
+        }
         self.without_voter(refusal)
     }
 

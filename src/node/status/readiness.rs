@@ -119,6 +119,8 @@ pub struct Circumstances {
     pub(crate) is_draining: bool,
     pub(crate) is_corrupt: bool,
     pub(crate) awaits_authentication: bool,
+    /// The member has a tunnel to a voter that is ready.
+    pub(crate) reaches_ready_voter: bool,
 }
 
 impl Status {
@@ -140,8 +142,10 @@ impl Status {
     /// Whether the cluster goes on under another leader, while this member's store does not follow.
     /// A watch here would be silent, although one at another member gets events.
     pub(crate) fn is_left_behind(&self) -> bool {
-        (self.disk_hung || self.lag == Lag::Behind)
-            && self.leader.is_some_and(|leader| leader != self.node_id)
+        match self.leader {
+            Some(leader) => leader != self.node_id && (self.disk_hung || self.lag == Lag::Behind),
+            None => self.has_lost_leader && self.circumstances.reaches_ready_voter,
+        }
     }
 
     /// The status of a follower with only this obstacle, for tests.
@@ -185,6 +189,15 @@ mod tests {
         let leading = Status::leading(NodeId::new(1).expect("positive"));
         assert!(Status { disk_stalled: true, ..leading.clone() }.is_ready());
         assert!(Status { learner: true, replica: true, ..leading }.is_ready());
+    }
+
+    #[test]
+    fn member_that_has_lost_its_leader_is_left_behind_if_another_voter_is_ready() {
+        for (obstacle, expected) in [(Obstacle::NoLeader, true), (Obstacle::Election, false)] {
+            let mut status = Status::with(obstacle);
+            status.circumstances.reaches_ready_voter = true;
+            assert_eq!(status.is_left_behind(), expected, "{obstacle:?}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod limits;
 mod recall;
 
 use std::process::Command;
+use std::time::Duration;
 
 use bytes::Bytes;
 use harness::link::Way;
@@ -69,6 +70,40 @@ async fn starting_member_forwards_client_calls_but_answers_health_probes_itself(
     cluster.settled().await;
     let written = client.kv().put(put("later", "")).await.expect("written").into_inner();
     assert_eq!(written.header.unwrap().member_id, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_has_lost_its_leader_ends_a_watch_only_if_another_voter_is_ready() {
+    let mut cluster = Cluster::start(linked()).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    let client = cluster.new_client(3);
+    let mut watch = watches::open(&client, watches::everything(0)).await.expect("a watch");
+    cluster.net().cut(3);
+    eventually("member 3 to lose its leader", async || match client.get("key").await {
+        Err(status) if status.message().contains("no leader") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    cluster.client(1).surely_put("key", "").await;
+    cluster.net().set_way(1, 3, Way::Silent);
+    cluster.net().set_way(3, 1, Way::Silent);
+    assert!(watch.message().await.expect("no error").expect("no end").created);
+    let silence = tokio::time::timeout(Duration::from_secs(1), watch.message()).await;
+    silence.expect_err("the watch is open and silent");
+    cluster.net().reconnect();
+    assert_eq!(watches::end(watch).await.message(), "etcdserver: member is not ready");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_call_that_blocks_the_tunnel_does_not_block_later_calls() {
+    let mut cluster = forwarding(linked()).await;
+    let client = cluster.new_client(3).with_deadline(Duration::from_secs(1));
+    cluster.net().set_way(3, 2, Way::Narrow);
+    client.put("large", vec![7; 100_000]).await.expect_err("the link drops it");
+    eventually("a small put", async || {
+        client.put("small", "").await.map_err(|status| status.to_string())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,6 @@
 //! Tests what becomes of long-lived forwarded calls when their member recovers, or their voter
 //! fails.
 
-use std::time::Duration;
-
 use harness::steps::leases::{grant, leases};
 use raft_node::proto::v3lockpb::lock_client::LockClient;
 use raft_node::proto::v3lockpb::{LockRequest, UnlockRequest};

@@ -14,6 +14,7 @@ mod upstream;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -27,7 +28,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tower::BoxError;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use crate::api::etcd::cluster::Scheme;
 use crate::api::etcd::context::token_of;
@@ -35,6 +36,7 @@ use crate::handlers::Server;
 use crate::net::backoff::Backoff;
 use crate::net::listener::ClientConnection;
 use crate::net::tunnel::Tunnel;
+use crate::node::Obstacle;
 use crate::raft::NodeId;
 
 use super::budgets::RequestBudgets;
@@ -51,6 +53,10 @@ const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the forwarder looks at this member's state, and at the list of peers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How often the tunnel is checked, and how long the answer may take.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REDIAL_MIN: Duration = Duration::from_millis(10);
 const REDIAL_MAX: Duration = Duration::from_millis(500);
@@ -69,6 +75,7 @@ pub(crate) struct Forwarder {
     state: watch::Sender<State>,
     /// The scheme of the peer port, which carries the tunnels.
     peers: Scheme,
+    has_warned_of_secrets: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -83,7 +90,7 @@ enum State {
 
 impl Forwarder {
     pub(crate) fn new(peers: Scheme) -> Self {
-        Self { state: watch::Sender::default(), peers }
+        Self { state: watch::Sender::default(), peers, has_warned_of_secrets: Arc::default() }
     }
 
     /// Whether a tunnel would carry a password or a token in plain text that its client has sent
@@ -96,6 +103,16 @@ impl Forwarder {
     ) -> bool {
         let has_secret = method.is(PASSWORD) || token_of(headers).is_some();
         has_secret && connection.has_tls() && self.peers == Scheme::Http
+    }
+
+    /// Explains once why a call with a secret was refused and not forwarded.
+    pub(super) fn warn_of_secrets(&self) {
+        if !self.has_warned_of_secrets.swap(true, Ordering::Relaxed) {
+            warn!(
+                "this member is not ready, and cannot forward a password or a token that came over \
+                 TLS, because the members have no TLS between them: see docs/security.md"
+            );
+        }
     }
 
     /// The tunnel to the current voter, if one is connected.
@@ -119,8 +136,9 @@ impl Forwarder {
         self.upstream()
     }
 
-    /// Whenever `search` asks for a ready voter, keeps a tunnel to one open until the local member
-    /// can serve calls again. Responses that wait for their clients count in `budgets`.
+    /// Whenever `search` asks for a ready voter or the leader is lost, keeps a tunnel to such a
+    /// voter open until the local member can serve calls again. Responses that wait for their
+    /// clients count in `budgets`.
     pub(crate) async fn run(
         self,
         server: Server,
@@ -129,7 +147,14 @@ impl Forwarder {
     ) {
         let started = Instant::now();
         loop {
-            drop(self.state.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
+            let (mut state, mut health) = (self.state.subscribe(), server.health().changes());
+            tokio::select! {
+                _ = state.wait_for(|state| !matches!(state, State::Idle)) => {}
+                // Search without a call, because only a ready voter shows that the open watches
+                // miss changes.
+                _ = health.wait_for(|status| status.obstacle() == Some(Obstacle::NoLeader)) => {}
+            }
+            self.state.send_replace(State::Searching);
             let recovered = async {
                 while server.diverts_calls() {
                     sleep(POLL_INTERVAL).await;
@@ -139,14 +164,20 @@ impl Forwarder {
             let voters = VoterSearch { tunnels: &*tunnels, budgets: &budgets, recovery };
             tokio::select! {
                 () = recovered => {}
-                () = self.follow_ready_voters(&voters, started) => {}
+                () = self.follow_ready_voters(&server, &voters, started) => {}
             }
+            server.handle().set_reaches_ready_voter(false);
             self.state.send_replace(State::Idle);
             voters.recovery.cancel();
         }
     }
 
-    async fn follow_ready_voters(&self, voters: &VoterSearch<'_>, started: Instant) {
+    async fn follow_ready_voters(
+        &self,
+        server: &Server,
+        voters: &VoterSearch<'_>,
+        started: Instant,
+    ) {
         loop {
             // If no peer is reachable, measure `SEARCH_WAIT` from startup. Calls then wait only
             // while the first peer connections are being established.
@@ -160,11 +191,30 @@ impl Forwarder {
                 search.await
             };
             info!(to = id.get(), "forwarding the calls of clients to a ready voter");
-            self.state.send_replace(State::Connected(upstream));
-            // Wait until the voter is no longer ready. A health watch reports only changes, so the
-            // content of the next message is irrelevant.
-            drop(health.message().await);
+            self.state.send_replace(State::Connected(upstream.clone()));
+            server.handle().set_reaches_ready_voter(true);
+            tokio::select! {
+                // A health watch reports only changes, so any message means that the voter is no
+                // longer ready.
+                _ = health.message() => {}
+                () = blockage(upstream) => {}
+            }
+            server.handle().set_reaches_ready_voter(false);
             self.state.send_replace(State::Searching);
+        }
+    }
+}
+
+/// Resolves once the tunnel has left a health check unanswered for [`CHECK_TIMEOUT`].
+///
+/// Example: the link drops large packets, so one large call blocks all later ones. New calls then
+/// get a new tunnel. The old one stays open for its calls, because it may only be slow.
+async fn blockage(upstream: Upstream) {
+    let mut client = HealthClient::new(upstream);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if timeout(CHECK_TIMEOUT, client.check(HealthCheckRequest::default())).await.is_err() {
+            return;
         }
     }
 }

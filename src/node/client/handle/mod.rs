@@ -2,6 +2,7 @@
 
 mod status;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
@@ -83,6 +84,7 @@ pub struct Handle<S = SharedStore> {
     leadership: Arc<Leadership>,
     freshness: Arc<Freshness>,
     drain: Arc<Drain>,
+    reaches_ready_voter: Arc<AtomicBool>,
     created: Instant,
 }
 
@@ -127,6 +129,7 @@ impl Handle {
             leadership: Arc::default(),
             freshness: Arc::default(),
             drain: Arc::default(),
+            reaches_ready_voter: Arc::default(),
             created: Instant::now(),
         }
     }
@@ -305,6 +308,7 @@ impl<S> Handle<S> {
             leadership: Arc::clone(&self.leadership),
             freshness: Arc::clone(&self.freshness),
             drain: Arc::clone(&self.drain),
+            reaches_ready_voter: Arc::clone(&self.reaches_ready_voter),
             created: self.created,
         }
     }

@@ -1,5 +1,6 @@
 //! The member's status for probes, and its report for peers.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::watch;
@@ -22,6 +23,7 @@ impl<S> Handle<S> {
             is_draining: self.is_draining(),
             is_corrupt: self.figures.is_corrupt(status.node_id.get()),
             awaits_authentication: self.awaits_authentication(),
+            reaches_ready_voter: self.reaches_ready_voter.load(Ordering::Relaxed),
         };
         if !is_frozen && circumstances == Circumstances::default() {
             return status;
@@ -32,6 +34,11 @@ impl<S> Handle<S> {
             circumstances,
             ..(*status).clone()
         })
+    }
+
+    /// Records whether the member has a tunnel to a voter that is ready.
+    pub(crate) fn set_reaches_ready_voter(&self, reaches: bool) {
+        self.reaches_ready_voter.store(reaches, Ordering::Relaxed);
     }
 
     /// Whether the member serves clients only while authentication is on.
