@@ -166,7 +166,7 @@ fn skip_client_san_verification_takes_effect_only_in_the_peer_tls_section() {
 #[test]
 fn any_printable_name_has_etcds_default_directory() {
     for name in ["büro-1", "eu/a", "/no/a", "~a", "s3://a", "me@host:a", "$a", "'t Hof", "a#1"] {
-        let config = of_file(&format!("name: {name:?}"));
+        let config = of_file(format!("name: {name:?}"));
         assert_eq!(config.node_name, name);
         let here = std::path::Path::new(".");
         assert_eq!(here.join(&config.data_dir), here.join(format!("{name}.etcd/raft-node")));

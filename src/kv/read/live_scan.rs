@@ -194,10 +194,7 @@ impl LiveScan {
         };
         match &mut self.stage {
             Stage::Gather { above, next, least, more } => {
-                let begin = match next.take() {
-                    Some(key) => Bound::Included(key),
-                    None => Bound::Unbounded,
-                };
+                let begin = next.take().map_or(Bound::Unbounded, Bound::Included);
                 let begin = begin.as_ref().map(Key::as_slice);
                 for (looked, (key, slot)) in
                     store.index.range((begin, Bound::Unbounded)).enumerate()

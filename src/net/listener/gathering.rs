@@ -216,9 +216,9 @@ mod tests {
         let (socket, mut client) = tokio::io::duplex(5000);
         let mut writer = gathering(socket, 1);
         let sizes = [[FRAME.len(); 20], [9; 20], [FRAME_BYTES.end; 20], [FRAME.len(); 20]];
-        let writes: Vec<_> = (0..).zip(sizes.concat()).map(|(byte, len)| vec![byte; len]).collect();
+        let pieces: Vec<_> = (0..).zip(sizes.concat()).map(|(byte, len)| vec![byte; len]).collect();
         let writing = async {
-            for bytes in &writes {
+            for bytes in &pieces {
                 writer.write_all(bytes).await?;
                 writer.flush().await?;
             }
@@ -226,6 +226,6 @@ mod tests {
         };
         let mut received = Vec::new();
         tokio::try_join!(writing, client.read_to_end(&mut received)).expect("no I/O fails");
-        assert!(received == writes.concat());
+        assert!(received == pieces.concat());
     }
 }

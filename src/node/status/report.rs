@@ -139,14 +139,7 @@ impl Reporter {
                 let peer = follower.get();
                 info!(target: RAFT, peer, "writes are slowed down while a follower catches up");
             }
-            Notice::Resigned => {
-                warn!(
-                    target: RAFT,
-                    "this leader steps down, because the other voters answer but take none of its \
-                     entries: check that large packets from this host reach them"
-                );
-                self.cause = Some("no entry was committed".to_owned());
-            }
+            Notice::Resigned => self.resigned(),
             Notice::QuorumLost { silent, ticks } => {
                 let silent = ids(&silent);
                 if let Some(suppressed) = self.limit.admit(Line::QuorumLost, now) {
@@ -163,6 +156,15 @@ impl Reporter {
                 self.cause = Some(format!("quorum lost: no answer from {silent}"));
             }
         }
+    }
+
+    fn resigned(&mut self) {
+        warn!(
+            target: RAFT,
+            "this leader steps down, because the other voters answer but take none of its entries: \
+             check that large packets from this host reach them"
+        );
+        self.cause = Some("no entry was committed".to_owned());
     }
 
     fn vote_answered(
