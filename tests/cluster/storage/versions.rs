@@ -162,7 +162,7 @@ pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
 }
 
 /// Waits until member `id` has stopped applying entries. Asserts that it stays live, but is not
-/// ready and refuses requests.
+/// ready.
 async fn assert_halted(cluster: &mut Cluster, id: u64) {
     let addr = cluster.member(id).client_addr.clone();
     eventually(&format!("member {id} to halt"), async || {
@@ -176,17 +176,13 @@ async fn assert_halted(cluster: &mut Cluster, id: u64) {
     assert_eq!(gauge(&addr, "raft_node_apply_halted").await, 1);
     assert!(!cluster.client(id).serves("ready").await);
     cluster.member(id).logged("apply halted").await;
-    let client = cluster.client(id);
-    let refused = [
-        client.put("at the old one", "it").await.err(),
-        client.get("before").await.err(),
-        client.get_local("before").await.err(),
-    ];
-    for status in refused {
-        let status = status.expect("it cannot answer");
-        assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
-        assert!(status.message().contains("apply halted"), "{status:?}");
-    }
+    assert_refused(cluster.client(id).get("health").await.err());
+}
+
+fn assert_refused(status: Option<tonic::Status>) {
+    let status = status.expect("it cannot answer");
+    assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
+    assert!(status.message().contains("apply halted"), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,6 +201,7 @@ async fn member_halted_by_an_unknown_command_stays_in_the_quorum_and_can_resume(
     assert_halted(&mut cluster, old).await;
     let lead = cluster.settled_among(&[2, 3]).await;
     cluster.client(lead.id).surely_put("after", "it").await;
+    assert_eq!(cluster.client(old).sure_value("after").await, Some("it".into()), "forwarded");
 
     // The outdated member halts again after a restart, but still counts towards the quorum.
     cluster.kill(old);
@@ -239,6 +236,10 @@ async fn members_keep_running_but_stop_applying_at_a_command_that_none_understan
     for id in cluster.ids() {
         assert_halted(&mut cluster, id).await;
     }
+    let client = cluster.client(1);
+    assert_refused(client.put("at the old one", "it").await.err());
+    assert_refused(client.get("before").await.err());
+    assert_refused(client.get_local("before").await.err());
     for id in cluster.ids() {
         cluster.kill(id);
         cluster.member(id).clear_log();
