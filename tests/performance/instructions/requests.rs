@@ -75,17 +75,19 @@ fn make<M: Message>(operations: u64, path: &str, request: impl Fn(u64) -> M) -> 
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
-        let front = member(Arc::clone(&machine));
+        let (front, watchdog) = member(Arc::clone(&machine));
         for number in 0..operations {
+            // Beat before each call, because a member whose event loop seems stalled refuses it.
+            watchdog.beat();
             call(&front, path, &request(number)).await;
         }
     });
     machine.read().unwrap_or_else(PoisonError::into_inner).store().revision()
 }
 
-fn member(machine: Arc<RwLock<Machine>>) -> ClientService {
+fn member(machine: Arc<RwLock<Machine>>) -> (ClientService, Watchdog) {
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), Vec::new());
-    tokio::spawn(answer(ends.requests, machine, ends.watchdog));
+    tokio::spawn(answer(ends.requests, machine));
     let metrics = Metrics::of(Constants::default(), api::rpc_names());
     // No worker reads this queue, because only large responses use it.
     let (work, _) = std::sync::mpsc::sync_channel(1);
@@ -96,18 +98,14 @@ fn member(machine: Arc<RwLock<Machine>>) -> ClientService {
     // Enable the slow-request log, as production does, so that its cost is counted.
     let slow = Some(api::SlowLog::new(Duration::from_millis(300)));
     let logs = api::CallLogs { slow, ..api::CallLogs::default() };
-    api::client_service(server, pages, Arc::clone(&metrics.rpcs), names, schemes, logs)
+    let rpcs = Arc::clone(&metrics.rpcs);
+    (api::client_service(server, pages, rpcs, names, schemes, logs), ends.watchdog)
 }
 
 /// Answers the requests in `inbox` directly, as a stub for the node's event loop.
-async fn answer(
-    mut inbox: mpsc::Receiver<Event<ReplyChannels>>,
-    machine: Arc<RwLock<Machine>>,
-    watchdog: Watchdog,
-) {
+async fn answer(mut inbox: mpsc::Receiver<Event<ReplyChannels>>, machine: Arc<RwLock<Machine>>) {
     let mut index = 1 << 20;
     while let Some(event) = inbox.recv().await {
-        watchdog.beat();
         match event {
             Event::Propose { data, reply } => {
                 index += 1;
