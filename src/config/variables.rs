@@ -59,35 +59,38 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
-        "the id of this member: a positive integer, never reused; or `auto`",
+        "the id of this member, a positive integer that is never reused; `auto` derives the id \
+         from RAFT_NODE_NAME",
     ),
     derived("RAFT_NODE_NAME", "node<ID>", "the name that `member list` shows: any printable text"),
     derived(
         "RAFT_PEERS",
-        "itself alone",
-        "the initial members, with the same ids on all of them: \
-         `1=node1:5001,2=node2:5001,3=node3:5001`",
+        "only this member",
+        "the ids and peer addresses of the initial members, such as \
+         `1=node1:5001,2=node2:5001,3=node3:5001`; all members must list the same ids",
     ),
     derived(
         "RAFT_JOIN",
         "unset",
-        "peer addresses of a running cluster; a node that is not in RAFT_PEERS joins it",
+        "peer addresses of a running cluster, which this member joins if it is not listed in \
+         RAFT_PEERS",
     ),
     derived(
         "RAFT_REPLACES",
         "unset",
-        "with RAFT_JOIN: the id of a dead member that this one replaces",
+        "the id of a dead member that this member replaces when it joins through RAFT_JOIN",
     ),
     fixed(
         "RAFT_ROLE",
         "voter",
-        "with RAFT_JOIN: `replica` joins as a member that serves clients and never votes",
+        "the role in which this member joins through RAFT_JOIN: `voter`, or `replica` for a member \
+         that serves clients and never votes",
     ),
     fixed(
         "RAFT_REPLICA_MAX_LAG",
         "0",
-        "a replica whose data may be older than this refuses stale reads, and is not ready; `0`: \
-         no limit",
+        "how old a replica's data may be before the replica refuses stale reads and stops being \
+         ready; `0` means no limit",
     ),
     fixed("RAFT_PEER_LISTEN", "127.0.0.1:5001", "the listen addresses of the peer port"),
     derived(
@@ -98,13 +101,14 @@ pub static VARIABLES: [Variable; 105] = [
     derived(
         "RAFT_PEER_OVERRIDES",
         "unset",
-        "where this member dials others, instead of their addresses in the log: `2=node2:5001`",
+        "addresses at which this member dials other members, instead of the addresses that the \
+         cluster has stored, such as `2=node2:5001`",
     ),
     fixed(
         "RAFT_CLIENT_LISTEN",
         "127.0.0.1:2379",
-        "the listen addresses for clients, also `unix://PATH`; with TLS, one that begins with \
-         `http://` stays plain",
+        "the listen addresses for clients, which may include `unix://PATH`; an address that begins \
+         with `http://` serves plain text even if TLS is on",
     ),
     derived(
         "RAFT_CLIENT_ADVERTISE",
@@ -114,29 +118,32 @@ pub static VARIABLES: [Variable; 105] = [
     derived(
         "RAFT_METRICS_LISTEN",
         "unset",
-        "listen addresses for probes and metrics only: plain HTTP, unless one begins with \
-         `https://`",
+        "listen addresses that serve only health checks and metrics; they use plain HTTP, unless \
+         the address begins with `https://`",
     ),
     derived(
         "RAFT_ALLOWED_HOSTS",
         "unset",
-        "further host names under which browsers may call the client port: `etcd.example.com`, or \
-         `*`",
+        "further host names under which browsers may call the client port, such as \
+         `etcd.example.com`; `*` allows all",
     ),
     derived(
         "RAFT_ALLOWED_ORIGINS",
         "any origin on a host in RAFT_ALLOWED_HOSTS",
-        "the origins whose pages may call the client port: `https://app.example.com:8443`, or `*`",
+        "the origins of the web pages that may call the client port, such as \
+         `https://app.example.com:8443`; `*` allows all",
     ),
     derived(
         "RAFT_PLAIN_HTTP_HOSTS",
         "any",
-        "the only host names under which HTTP without TLS is served; gRPC is served under any",
+        "if set, HTTP requests without TLS must use one of these host names; gRPC calls are not \
+         restricted",
     ),
     fixed(
         "RAFT_GATEWAY",
         "true",
-        "whether calls in JSON are served; the console needs them for keys and actions",
+        "whether the member serves the JSON API, which the web console needs to show keys and to \
+         run actions",
     ),
     path("RAFT_DATA_DIR", "data/<name>", "the directory for the log, the votes and the snapshots"),
     fixed(
@@ -154,42 +161,44 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_BOOTSTRAP_SHARED",
         "false",
-        "whether all members get the same RAFT_BOOTSTRAP; a node outside RAFT_PEERS then joins \
-         only with `never`",
+        "whether all members get the same RAFT_BOOTSTRAP; if so, a member that is not in \
+         RAFT_PEERS joins only when RAFT_BOOTSTRAP is `never`",
     ),
     path(
         "RAFT_POD_VOLUME",
         "unset",
-        "in a StatefulSet: the volume that holds the data directory; the pod then finds its own id",
+        "the path of the volume that holds the data directory in a StatefulSet's pod; if it is \
+         set, the pod determines its member id itself",
     ),
-    derived("RAFT_POD_UID", "unset", "with RAFT_POD_VOLUME: the pod's `metadata.uid`"),
+    derived("RAFT_POD_UID", "unset", "the pod's `metadata.uid`; used with RAFT_POD_VOLUME"),
     derived(
         "RAFT_POD_INITIAL_REPLICAS",
         "unset",
-        "with RAFT_POD_VOLUME: how many pods form a new cluster; part of the cluster id",
+        "how many pods form a new cluster; used with RAFT_POD_VOLUME, and part of the cluster id",
     ),
     path_or_url(
         "RAFT_RESTORE",
         "unset",
-        "a backup with which a new cluster starts, on all initial members: a file of `etcdctl \
-         snapshot save`, or an archive as `URL?revision=NUMBER`",
+        "the backup from which a new cluster starts: a file from `etcdctl snapshot save`, or an \
+         archive as `URL?revision=NUMBER`; set it on all initial members",
     ),
     fixed(
         "RAFT_RESTORE_BUMP_REVISION",
         "auto",
-        "in a restore, `auto` continues above every earlier revision, and a number is added to \
-         the backup's revision; with `0`, revisions go back as in etcd",
+        "the number that a restore adds to the backup's revision; `auto` continues above every \
+         earlier revision, and `0` lets revisions go back, as in etcd",
     ),
     fixed(
         "RAFT_RESTORE_SKIP_HASH_CHECK",
         "false",
-        "whether a database file without a hash is restored, such as etcd's `member/snap/db`",
+        "whether a restore accepts a database file that has no hash, such as etcd's \
+         `member/snap/db`",
     ),
     path(
         "RAFT_ETCD_DATA_DIR",
         "unset",
-        "etcd's data directory, which holds `member/`: imported once, if RAFT_DATA_DIR has no \
-         data",
+        "etcd's data directory, which contains `member/`; the member imports it once, if \
+         RAFT_DATA_DIR has no data",
     ),
     path(
         "RAFT_ETCD_WAL_DIR",
@@ -209,10 +218,11 @@ pub static VARIABLES: [Variable; 105] = [
     path_or_url(
         "RAFT_ARCHIVE_URL",
         "unset",
-        "turns the archive on: a directory, or `s3://`, `gs://` or `az://` with `BUCKET/PREFIX`",
+        "the location of the archive: a directory, or `s3://`, `gs://` or `az://` followed by \
+         `BUCKET/PREFIX`; setting it turns the archive on",
     ),
     fixed("RAFT_ARCHIVE_INTERVAL_MS", "5000", "milliseconds between the uploads to the archive"),
-    fixed("RAFT_ARCHIVE_RETENTION", "7d", "how far back the archive restores"),
+    fixed("RAFT_ARCHIVE_RETENTION", "7d", "how far back in time you can restore from the archive"),
     fixed(
         "RAFT_ARCHIVE_VERIFY_INTERVAL_MS",
         "21600000",
@@ -221,7 +231,8 @@ pub static VARIABLES: [Variable; 105] = [
     path(
         "RAFT_ARCHIVE_KEY_FILE",
         "unset",
-        "the keys of the archive, one on each line; the first key encrypts",
+        "a file with the archive's encryption keys, one on each line; new objects are encrypted \
+         with the first key",
     ),
     fixed(
         "RAFT_ARCHIVE_METADATA_CREDENTIALS",
@@ -236,32 +247,35 @@ pub static VARIABLES: [Variable; 105] = [
     ),
     derived(
         "RAFT_ELECTION_TIMEOUT_MAX_MS",
-        "`300`, or twice the shortest if that needs more",
-        "the longest election timeout: at least a heartbeat interval more than the shortest",
+        "`300`; if that is too short, twice the shortest timeout",
+        "the longest election timeout, in milliseconds; it must exceed the shortest timeout by at \
+         least one heartbeat interval",
     ),
     fixed(
         "RAFT_PREFERRED_LEADER",
         "false",
-        "this member asks for leadership after its start, and when it regains contact",
+        "whether this member asks to become the leader after it starts, and after it regains \
+         contact with the cluster",
     )
     .of_kind(Kind::Switch),
     derived(
         "RAFT_LEADER_PRIORITY",
         "`1`, or `100` for a preferred leader",
-        "leadership goes to the ready voter with the highest; `0`: this member transfers it \
-         at once",
+        "leadership moves to the ready voter with the highest priority; a leader with priority `0` \
+         hands leadership over at once",
     ),
     derived(
         "RAFT_MEMORY_LIMIT_BYTES",
         "the limit of the cgroup",
-        "the memory that this member has; the defaults of the quota and of all budgets follow \
-         it; `0`: no limit",
+        "the memory that this member may use, which determines the defaults of the quota and of \
+         the other memory settings; `0` means no limit",
     ),
     fixed("RAFT_QUOTA_BYTES", "2GiB", "the size of the data at which writes are refused"),
     fixed(
         "RAFT_LOG_CACHE_BYTES",
         "64MiB",
-        "the log kept in memory for followers that lag; those further behind get a snapshot",
+        "how much of the Raft log is kept in memory for lagging followers; a follower that is \
+         further behind gets a snapshot",
     ),
     fixed("RAFT_MAX_REQUEST_BYTES", "1536KiB", "the largest request of a client"),
     fixed(
@@ -272,7 +286,7 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_RESPONSE_MEMORY_BYTES",
         "512MiB",
-        "memory for all large responses in progress; a single one may use half of it",
+        "memory for all large responses in progress; a single response may use half of this amount",
     ),
     fixed(
         "RAFT_WATCH_PROGRESS_INTERVAL_MS",
@@ -287,18 +301,19 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_AUTO_COMPACTION_RETENTION",
         "0",
-        "how long automatic compaction keeps old versions: hours, `30m`, or a number of revisions; \
-         `0`: no compaction",
+        "how much automatic compaction keeps: a number of hours, a time such as `30m`, or in the \
+         mode `revision` a number of revisions; `0` turns it off",
     ),
     fixed(
         "RAFT_CORRUPT_CHECK_INTERVAL_MS",
         "600000",
-        "milliseconds between comparisons of all members' data, which take seconds; `0`: none",
+        "milliseconds between checks that all members have the same data; a check takes seconds, \
+         and `0` turns the checks off",
     ),
     fixed(
         "RAFT_SCRUB_INTERVAL_MS",
         "86400000",
-        "milliseconds between searches for damage in the data directory; `0`: none",
+        "milliseconds between scans of the data directory for damage; `0` turns the scans off",
     ),
     fixed(
         "RAFT_REQUEST_MEMORY_BYTES",
@@ -308,38 +323,43 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_WATCH_MEMORY_BYTES",
         "768MiB",
-        "memory for all watches; each counts with 512 bytes and its keys",
+        "memory for all watches; each watch counts as 512 bytes plus the size of its keys",
     ),
     fixed(
         "RAFT_CLIENT_THREADS",
         "0",
-        "worker threads of the client port; `0`: one less than the cores, from one to four",
+        "the number of worker threads for the client port; `0` means the number of cores minus \
+         one, but at least one and at most four",
     ),
     fixed(
         "RAFT_CLIENT_CONNECTIONS_MAX",
         "65536",
-        "connections to the client port; the limit of open files may allow fewer",
+        "the maximum number of connections to the client port; the process's limit on open files \
+         may allow fewer",
     ),
     fixed(
         "RAFT_CLIENT_CONNECTIONS_PER_ADDRESS",
         "32768",
-        "connections to the client port from one address; further ones are closed",
+        "the maximum number of connections to the client port from one address; further \
+         connections are closed",
     ),
     fixed(
         "RAFT_CLIENT_CONNECTIONS_PER_S",
         "1000",
-        "new connections per second to the client port, after the first 4096; others wait",
+        "how many new connections the client port accepts per second, after a burst of 4096; \
+         further connections wait",
     ),
     fixed(
         "RAFT_CLIENT_REQUESTS_PER_CONNECTION",
         "32768",
-        "requests in progress on one connection to the client port; further ones wait in the \
-         client",
+        "the maximum number of requests in progress on one client connection; further requests \
+         wait in the client",
     ),
     fixed(
         "RAFT_CLIENT_OPENING_TIMEOUT_MS",
         "10000",
-        "milliseconds for the first bytes of a connection and, with TLS, its handshake",
+        "milliseconds within which a new connection must send its first bytes and, with TLS, \
+         finish its handshake",
     ),
     fixed(
         "RAFT_CLIENT_UNREAD_TIMEOUT_MS",
@@ -354,66 +374,76 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_LOG",
         "info",
-        "the log level, for all modules or for single ones: `info`, or \
-         `warn,raft_node::raft=debug`; if unset, RUST_LOG counts",
+        "the log level, such as `info`, or levels by module, such as `warn,raft_node::raft=debug`; \
+         if it is unset, RUST_LOG applies",
     ),
-    fixed("RAFT_LOG_FORMAT", "text", "`text` or `json`"),
+    fixed("RAFT_LOG_FORMAT", "text", "the format of the log: `text` or `json`"),
     fixed(
         "RAFT_LOG_OUTPUTS",
         "stderr",
-        "where the log goes: a list of `stderr`, `stdout` and files, which are appended to",
+        "where the log goes: a list of `stderr`, `stdout` and file paths; the member appends to \
+         the files",
     ),
     fixed(
         "RAFT_SLOW_REQUEST_MS",
         "300",
-        "the duration in milliseconds from which a request is logged as slow; `0`: none",
+        "a request that takes at least this many milliseconds is logged as slow; `0` turns these \
+         log lines off",
     ),
     derived(
         "RAFT_TRACING_ADDRESS",
         "unset",
-        "`host:port` of a collector for traces of requests: OTLP over gRPC, without TLS",
+        "`host:port` of the collector to which the member sends traces of requests, by OTLP over \
+         gRPC without TLS",
     ),
     fixed(
         "RAFT_TRACING_SAMPLES_PER_MILLION",
         "0",
-        "how many of a million requests are traced, if the caller does not decide",
+        "how many out of a million requests are traced, unless the caller has made the sampling \
+         decision",
     ),
     fixed("RAFT_TRACING_SERVICE_NAME", "raft-node", "the service name in traces"),
     fixed(
         "RAFT_AUTH_TOKEN",
         "simple",
-        "the tokens that logins return: `simple` for tokens signed by the cluster, `none`, or \
-         `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`",
+        "the kind of token that a login returns: `simple` (signed by the cluster), `none`, or a \
+         JSON Web Token, as in `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`",
     ),
     fixed(
         "RAFT_AUTH_TOKEN_TTL_MS",
         "300000",
         "milliseconds for which a simple token is valid after its last use",
     ),
-    fixed("RAFT_BCRYPT_COST", "10", "the cost of hashing a password; each step doubles the time"),
+    fixed(
+        "RAFT_BCRYPT_COST",
+        "10",
+        "the bcrypt cost of hashing a password; raising it by one doubles the time",
+    ),
     derived(
         "RAFT_ROOT_PASSWORD",
         "unset",
-        "the password of the user `root`; the member turns authentication on, and serves no \
-         client while it is off",
+        "the password of the user `root`; if it is set, the member turns authentication on, and \
+         serves no client while authentication is off",
     )
     .of_kind(Kind::Secret),
     path(
         "RAFT_ROOT_PASSWORD_FILE",
         "unset",
-        "a file with that password, instead of the variable; a final line end is dropped",
+        "a file with root's password, as an alternative to RAFT_ROOT_PASSWORD; a trailing newline \
+         is ignored",
     ),
     path(
         "RAFT_AUDIT_LOG",
         "unset",
-        "the file for the audit log of administrative calls; `-`: standard output",
+        "the file for the audit log of administrative calls; `-` means standard output",
     ),
     path("RAFT_TLS_CERT_FILE", "unset", "the certificate of the client port, in PEM; turns TLS on"),
-    path("RAFT_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
+    path("RAFT_TLS_KEY_FILE", "unset", "the private key for RAFT_TLS_CERT_FILE, in PEM"),
     fixed(
         "RAFT_TLS_SELF_SIGNED",
         "false",
-        "instead of these files, the member makes a certificate at each start; turns TLS on",
+        "whether the client port uses TLS with a self-signed certificate, which the member makes \
+         at each start, instead of certificate files",
     )
     .of_kind(Kind::Switch),
     path("RAFT_TLS_CA_FILE", "unset", "the CAs that sign clients' certificates, in PEM"),
@@ -425,7 +455,7 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_TLS_CERT_USERS",
         "true",
-        "whether the common name of a client's certificate is its user",
+        "whether the common name in a client's certificate counts as the client's user name",
     ),
     derived(
         "RAFT_TLS_ALLOWED_CN",
@@ -453,12 +483,12 @@ pub static VARIABLES: [Variable; 105] = [
         "this member's certificate for the peer port, valid for its host and for \
          `<ID>.raft-node.internal`; turns TLS on",
     ),
-    path("RAFT_PEER_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
+    path("RAFT_PEER_TLS_KEY_FILE", "unset", "the private key for RAFT_PEER_TLS_CERT_FILE, in PEM"),
     fixed(
         "RAFT_PEER_TLS_SELF_SIGNED",
         "false",
-        "instead of these files and a CA: TLS between members that encrypts, but authenticates \
-         nobody",
+        "whether the peer port uses TLS with a self-signed certificate instead of certificate \
+         files; this encrypts the traffic, but authenticates nobody",
     )
     .of_kind(Kind::Switch),
     path("RAFT_PEER_TLS_CA_FILE", "unset", "the CAs that sign all members' certificates, in PEM"),
@@ -480,24 +510,29 @@ pub static VARIABLES: [Variable; 105] = [
     fixed(
         "RAFT_PEER_TLS_IDENTITY",
         "id",
-        "what a member's certificate must be valid for: its `id` (`<ID>.raft-node.internal`), or \
-         the `host` of its peer address",
+        "which name a member's certificate must be valid for: `id` means \
+         `<ID>.raft-node.internal`, and `host` means the host of the member's peer address",
     ),
     path(
         "RAFT_PEER_TLS_CLIENT_CERT_FILE",
         "RAFT_PEER_TLS_CERT_FILE",
         "the certificate with which this member dials the others",
     ),
-    path("RAFT_PEER_TLS_CLIENT_KEY_FILE", "unset", "the key of that certificate, in PEM"),
+    path(
+        "RAFT_PEER_TLS_CLIENT_KEY_FILE",
+        "unset",
+        "the private key for RAFT_PEER_TLS_CLIENT_CERT_FILE, in PEM",
+    ),
     fixed(
         "RAFT_PEER_TLS_CALLER_NAMES",
         "required",
-        "whether a caller's certificate must name its member: `required`, `optional` (only if it \
-         names any host) or `ignored`",
+        "whether the certificate of a connecting member must name that member: `required`, \
+         `optional` or `ignored`; `optional` also accepts a certificate that names no host",
     ),
     path(
         "RAFT_PEER_SECRET_FILE",
         "unset",
-        "a secret that all members share; callers of the peer port without it are refused",
+        "a file with a secret that all members share; the peer port refuses callers that do not \
+         send the secret",
     ),
 ];
