@@ -2,8 +2,11 @@
 
 use super::piece::{Headers, Part, Piece, Unreadable, header};
 use bytes::BytesMut;
+use httparse::Status;
 
 const HEAD_BYTES_MAX: usize = 1 << 20;
+/// As many header fields as a member accepts.
+const FIELDS_MAX: usize = 100;
 
 #[derive(Default)]
 pub struct Reader {
@@ -25,95 +28,104 @@ enum State {
     Trailers,
 }
 
+/// What the next bytes of a connection are.
+struct Step {
+    length: usize,
+    part: Part,
+    /// `None` if these bytes end their message.
+    next: Option<State>,
+}
+
 impl Reader {
     /// Takes the next piece of an HTTP/1 message out of `buffer`. Returns `None` if more bytes are
     /// needed.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Piece>, Unreadable> {
-        let length = match self.state {
-            // Reject other protocols at the first byte, instead of waiting for headers that never
-            // end.
-            State::Head if buffer.first().is_some_and(|first| !first.is_ascii_alphabetic()) => {
-                return Err(Unreadable);
-            }
-            State::Head => end_of(buffer, b"\n\r\n").or_else(|| end_of(buffer, b"\n\n")),
-            State::Body(left) | State::Chunk(left) => Some(left.min(buffer.len())),
-            State::ChunkSize | State::ChunkEnd | State::Trailers => end_of(buffer, b"\n"),
-        };
-        let Some(length) = length.filter(|length| *length > 0) else {
+        let Some(Step { length, part, next }) = self.step(buffer)? else {
             return if buffer.len() > HEAD_BYTES_MAX { Err(Unreadable) } else { Ok(None) };
         };
-        let text = || String::from_utf8_lossy(&buffer[..length]);
-        let mut part = Part::Framing;
-        let next = match self.state {
-            State::Head => {
-                let headers = parse(&text()).ok_or(Unreadable)?;
-                // An interim response, such as `100 Continue`, precedes the real one.
-                if header(&headers, ":status").is_some_and(|status| status.starts_with('1')) {
-                    let raw = buffer.split_to(length).freeze();
-                    return Ok(Some(Piece { stream: self.message, raw, part, is_last: false }));
-                }
-                let next = self.body_of(&headers)?;
-                part = Part::Head(headers);
-                next
-            }
-            State::Body(left) if left == length => State::Head,
-            State::Body(left) => State::Body(left - length),
-            State::ChunkSize => {
-                let size = text().split(';').next().map(|n| usize::from_str_radix(n.trim(), 16));
-                match size.and_then(Result::ok).ok_or(Unreadable)? {
-                    0 => State::Trailers,
-                    size => State::Chunk(size),
-                }
-            }
-            State::Chunk(left) if left == length => State::ChunkEnd,
-            State::Chunk(left) => State::Chunk(left - length),
-            State::ChunkEnd => State::ChunkSize,
-            State::Trailers if text().trim().is_empty() => State::Head,
-            State::Trailers => State::Trailers,
-        };
         let raw = buffer.split_to(length).freeze();
-        if matches!(self.state, State::Body(_) | State::Chunk(_)) {
-            part = Part::Body(raw.clone());
-        }
-        let piece = Piece { stream: self.message, raw, part, is_last: next == State::Head };
+        let is_body = matches!(self.state, State::Body(_) | State::Chunk(_));
+        let part = if is_body { Part::Body(raw.clone()) } else { part };
+        let piece = Piece { stream: self.message, raw, part, is_last: next.is_none() };
         self.message = self.message.wrapping_add(piece.is_last.into());
-        self.state = next;
+        self.state = next.unwrap_or_default();
         Ok(Some(piece))
     }
 
-    fn body_of(&self, headers: &Headers) -> Result<State, Unreadable> {
+    fn step(&self, bytes: &[u8]) -> Result<Option<Step>, Unreadable> {
+        let framing = |length, next| Step { length, part: Part::Framing, next };
+        let line = || bytes.iter().position(|byte| *byte == b'\n').map(|at| &bytes[..=at]);
+        Ok(match self.state {
+            _ if bytes.is_empty() => None,
+            State::Head => match head(bytes)? {
+                Status::Partial => None,
+                // An interim response, such as `100 Continue`, precedes the real one.
+                Status::Complete((length, headers))
+                    if header(&headers, ":status").is_some_and(|code| code.starts_with('1')) =>
+                {
+                    Some(framing(length, Some(State::Head)))
+                }
+                Status::Complete((length, headers)) => {
+                    Some(Step { length, next: self.body_of(&headers)?, part: Part::Head(headers) })
+                }
+            },
+            State::Body(left) if left <= bytes.len() => Some(framing(left, None)),
+            State::Body(left) => Some(framing(bytes.len(), Some(State::Body(left - bytes.len())))),
+            State::ChunkSize => match httparse::parse_chunk_size(bytes).map_err(|_| Unreadable)? {
+                Status::Partial => None,
+                Status::Complete((length, 0)) => Some(framing(length, Some(State::Trailers))),
+                Status::Complete((length, size)) => {
+                    Some(framing(length, Some(State::Chunk(size as usize))))
+                }
+            },
+            State::Chunk(left) if left <= bytes.len() => Some(framing(left, Some(State::ChunkEnd))),
+            State::Chunk(left) => {
+                Some(framing(bytes.len(), Some(State::Chunk(left - bytes.len()))))
+            }
+            State::ChunkEnd => line().map(|line| framing(line.len(), Some(State::ChunkSize))),
+            State::Trailers => line().map(|line| {
+                framing(line.len(), (!line.trim_ascii().is_empty()).then_some(State::Trailers))
+            }),
+        })
+    }
+
+    /// The state in which the body begins, or `None` if the message has no body.
+    fn body_of(&self, headers: &Headers) -> Result<Option<State>, Unreadable> {
         let status = header(headers, ":status");
         if self.bodiless == Some(self.message) || matches!(status, Some("204" | "304")) {
-            return Ok(State::Head);
+            return Ok(None);
         }
         if header(headers, "transfer-encoding").is_some() {
-            return Ok(State::ChunkSize);
+            return Ok(Some(State::ChunkSize));
         }
         Ok(match header(headers, "content-length").map(str::parse) {
-            Some(Ok(0)) => State::Head,
-            Some(Ok(length)) => State::Body(length),
+            Some(Ok(0)) => None,
+            Some(Ok(length)) => Some(State::Body(length)),
             Some(Err(_)) => return Err(Unreadable),
             // A response without a length lasts until the connection closes.
-            None if status.is_some() => State::Body(usize::MAX),
-            None => State::Head,
+            None => status.map(|_| State::Body(usize::MAX)),
         })
     }
 }
 
-fn end_of(bytes: &[u8], mark: &[u8]) -> Option<usize> {
-    bytes.windows(mark.len()).position(|window| window == mark).map(|at| at + mark.len())
-}
-
-fn parse(head: &str) -> Option<Headers> {
-    let mut lines = head.lines();
-    let mut words = lines.next()?.split(' ');
-    let (first, second) = (words.next()?, words.next()?);
-    let mut fields = if first.starts_with("HTTP/") {
-        vec![(":status", second)]
+/// The length and the headers of the request's or response's head at the start of `bytes`.
+fn head(bytes: &[u8]) -> Result<Status<(usize, Headers)>, Unreadable> {
+    let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
+    let owned = |name: &str, value: Option<&str>| (name.into(), value.unwrap_or_default().into());
+    let (parsed, mut headers): (_, Headers) = if bytes.starts_with(b"HTTP/") {
+        let mut response = httparse::Response::new(&mut fields);
+        let parsed = response.parse(bytes);
+        (parsed, vec![owned(":status", response.code.map(|code| code.to_string()).as_deref())])
     } else {
-        vec![(":method", first), (":path", second)]
+        let mut request = httparse::Request::new(&mut fields);
+        let parsed = request.parse(bytes);
+        (parsed, vec![owned(":method", request.method), owned(":path", request.path)])
     };
-    fields.extend(lines.filter_map(|line| line.split_once(':')));
-    let owned = |(name, value): (&str, &str)| (name.to_ascii_lowercase(), value.trim().to_owned());
-    Some(fields.into_iter().map(owned).collect())
+    let Status::Complete(length) = parsed.map_err(|_| Unreadable)? else {
+        return Ok(Status::Partial);
+    };
+    headers.extend(fields.iter().take_while(|field| !field.name.is_empty()).map(|field| {
+        (field.name.to_ascii_lowercase(), String::from_utf8_lossy(field.value).into_owned())
+    }));
+    Ok(Status::Complete((length, headers)))
 }

@@ -68,6 +68,19 @@ fn json_watch_is_recorded_when_it_arrives_one_byte_at_a_time() {
 }
 
 #[test]
+fn request_after_a_chunked_one_with_an_extension_and_a_trailer_is_recorded() {
+    let (stage, mut tap) = tap(None);
+    let chunked = "POST /v3/kv/put HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n\
+                   7;a=b\r\n{\"key\":\r\n7\r\n\"YQ==\"}\r\n0\r\nA: b\r\n\r\n";
+    for request in [chunked.into(), post("/v3/kv/range", r#"{"key":"YQ=="}"#)] {
+        assert_eq!(tap.request(&request), request);
+        tap.response(&ok(r#"{"header":{"revision":"2"}}"#));
+    }
+    let answered = [(Method::Put, Ending::Answered), (Method::Range, Ending::Answered)];
+    assert_eq!(endings(&stage), answered);
+}
+
+#[test]
 fn proxy_drops_only_the_first_response_to_each_write_during_a_lose_reply_fault() {
     let (stage, mut tap) = tap(Some(Kind::LoseReply));
     let mut passes = |path: &str, request: &str| {
@@ -170,6 +183,8 @@ fn proxy_marks_its_recording_incomplete_when_it_forwards_bytes_that_it_cannot_pa
         [preface, &frame(1, 0x4, 1, &[0xff, 0xff])].concat(),
         [preface, &frame(0, 0x8, 1, &[])].concat(),
         b"POST / HTTP/1.1\r\ncontent-length: x\r\n\r\n".to_vec(),
+        b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nx\r\n".to_vec(),
+        b"SSH-2.0-OpenSSH_9.2\r\n".to_vec(),
     ] {
         let (stage, mut tap) = tap(None);
         assert_eq!(tap.request(&bytes), bytes);
