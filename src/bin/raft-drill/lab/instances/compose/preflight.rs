@@ -5,6 +5,7 @@ use super::plan::Plan;
 use super::plan::separation::{built_images, short_name};
 use crate::lab::report::secrets::output;
 use crate::shared::docker::{self, docker};
+use ipnet::IpNet;
 use std::collections::BTreeSet;
 
 const SOCKET_ADVICE: &str = "Start docker. If the lab itself runs in a container, grant it \
@@ -21,13 +22,14 @@ pub fn check_tools() -> Result<(), String> {
 }
 
 /// The subnets of all networks that exist.
-pub fn taken_subnets() -> Result<Vec<String>, String> {
+pub fn taken_subnets() -> Result<Vec<IpNet>, String> {
     let networks = docker(&["network", "ls", "--quiet"])?;
     let format = "{{range .IPAM.Config}}{{.Subnet}} {{end}}";
     let mut command = docker::command(&["network", "inspect", "--format", format]);
     // The exit code is ignored, because a network may vanish between the two commands.
     let found = command.args(networks.lines()).output().map_err(|why| why.to_string())?;
-    Ok(String::from_utf8_lossy(&found.stdout).split_whitespace().map(str::to_owned).collect())
+    let subnets = String::from_utf8_lossy(&found.stdout);
+    Ok(subnets.split_whitespace().filter_map(|subnet| subnet.parse().ok()).collect())
 }
 
 pub fn has_image(image: &str) -> bool {

@@ -44,7 +44,7 @@ pub struct Wishes {
     pub size: usize,
     /// The image with `/raft-drill`.
     pub image: String,
-    pub taken_subnets: Vec<String>,
+    pub taken_subnets: Vec<ipnet::IpNet>,
 }
 
 /// One container of a service.

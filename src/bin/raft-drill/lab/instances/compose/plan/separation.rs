@@ -2,6 +2,7 @@
 //! original, so that both can run at once.
 
 use crate::lab::instances::compose::model::{entries, entries_mut, items, remove, replicas, text};
+use ipnet::{IpNet, Ipv4Net};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -22,7 +23,7 @@ pub fn prune(model: &mut Value) {
 
 /// Separates `model`, and returns a note on each setting that the copy does not honour.
 /// `taken_subnets` are those of the networks that exist.
-pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<String>, String> {
+pub fn separate(model: &mut Value, taken_subnets: &[IpNet]) -> Result<Vec<String>, String> {
     let original = model.clone();
     for (name, service) in entries_mut(&mut model["services"]) {
         keep_host_names(&original, name, service);
@@ -52,12 +53,15 @@ pub fn separate(model: &mut Value, taken_subnets: &[String]) -> Result<Vec<Strin
         if let Some(options) = network.get_mut("driver_opts") {
             remove(options, "com.docker.network.bridge.name");
         }
-        let is_taken = |subnet: &&str| taken_subnets.iter().any(|taken| taken == subnet);
-        let Some(subnet) = subnets(network).find(is_taken).map(str::to_owned) else { continue };
+        let is_taken = |subnet: &IpNet| {
+            taken_subnets.iter().any(|taken| taken.contains(subnet) || subnet.contains(taken))
+        };
+        let Some(subnet) = subnets(network).find(is_taken) else { continue };
         if fixed_addresses(&original, name).next().is_some() {
             return Err(format!(
                 "the lab cannot honour the fixed addresses in the network {name}, because its \
-                 subnet {subnet} is in use: stop the project with `docker compose down` first"
+                 subnet {subnet} is in use: remove the network that has it, for example with \
+                 `docker compose down`"
             ));
         }
         remove(network, "ipam");
@@ -125,8 +129,8 @@ fn keep_host_names(original: &Value, name: &str, service: &mut Value) {
     }
 }
 
-fn subnets(network: &Value) -> impl Iterator<Item = &str> {
-    items(&network["ipam"]["config"]).map(|pool| text(&pool["subnet"]))
+fn subnets(network: &Value) -> impl Iterator<Item = IpNet> {
+    items(&network["ipam"]["config"]).filter_map(|pool| text(&pool["subnet"]).parse().ok())
 }
 
 fn fixed_addresses<'m>(model: &'m Value, network: &'m str) -> impl Iterator<Item = &'m str> {
@@ -150,10 +154,10 @@ fn spare_address(model: &Value, network: &str) -> Option<Ipv4Addr> {
         fixed_addresses(model, network).filter_map(|address| address.parse().ok()).collect();
     let pools = items(&model["networks"][network]["ipam"]["config"]);
     pools.filter(|_| !fixed.is_empty()).find_map(|pool| {
-        let (base, length) = text(&pool["subnet"]).split_once('/')?;
-        let (base, length): (Ipv4Addr, u32) = (base.parse().ok()?, length.parse().ok()?);
-        let broadcast = base.to_bits() | u32::MAX.checked_shr(length)?;
-        let mut all = (base.to_bits() + 2..broadcast).rev().map(Ipv4Addr::from_bits);
+        let subnet: Ipv4Net = text(&pool["subnet"]).parse().ok()?;
+        // The first address is the gateway's by default.
+        let gateway = subnet.hosts().next();
+        let mut all = subnet.hosts().rev().filter(|address| Some(*address) != gateway);
         all.find(|address| !fixed.contains(address) && pool["gateway"] != address.to_string())
     })
 }
@@ -236,7 +240,7 @@ mod tests {
 
     #[test]
     fn subnet_in_use_is_dropped_unless_a_service_has_a_fixed_address_in_it() {
-        let (mut model, taken) = (shop(), ["10.5.0.0/24".to_owned()]);
+        let (mut model, taken) = (shop(), ["10.5.0.0/24".parse().unwrap()]);
         assert_eq!(spare_address(&model, "back"), None);
         assert!(separate(&mut model, &taken).unwrap()[0].contains("10.5.0.0/24"));
         assert_eq!(model["networks"]["back"], json!({}));
@@ -245,6 +249,20 @@ mod tests {
         model["services"]["web"]["networks"]["back"]["ipv4_address"] = json!("10.5.0.254");
         assert_eq!(spare_address(&model, "back"), Some(Ipv4Addr::new(10, 5, 0, 253)));
         assert!(separate(&mut model.clone(), &taken).unwrap_err().contains("network back"));
-        assert!(separate(&mut model, &["10.6.0.0/24".to_owned()]).is_ok());
+    }
+
+    #[test]
+    fn subnet_is_in_use_if_it_overlaps_another() {
+        for (taken, is_in_use) in [
+            ("10.5.0.0/16", true),
+            ("10.5.0.128/25", true),
+            ("10.5.1.0/24", false),
+            ("fd00::/64", false),
+        ] {
+            let mut model = shop();
+            model["services"]["web"]["networks"]["back"]["ipv4_address"] = json!("10.5.0.254");
+            let refusal = separate(&mut model, &[taken.parse().unwrap()]).err();
+            assert_eq!(refusal.is_some(), is_in_use, "{taken}");
+        }
     }
 }
