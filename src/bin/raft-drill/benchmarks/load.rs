@@ -175,7 +175,7 @@ struct Usage {
 impl Usage {
     fn so_far(measuring: &Measuring) -> Self {
         Self {
-            own_cpu_s: cpu_seconds("self"),
+            own_cpu_s: cpu_seconds(std::process::id()),
             members_cpu_s: measuring.cpu_s(),
             disk_bytes: measuring.disk_bytes(),
         }

@@ -3,14 +3,12 @@
 
 use crate::shared::output;
 use clap::Args;
+use procfs::process::Process;
 use raft_node::cli::local_path;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-/// Linux counts CPU time in hundredths of a second.
-const CPU_TICKS_PER_S: f64 = 100.0;
 
 /// The benchmarks' common flags: which processes to measure, and how to print the results.
 #[derive(Args)]
@@ -46,7 +44,7 @@ pub struct Measured {
 impl Measuring {
     /// CPU time of all members so far, in seconds; NaN without `--pids`.
     pub fn cpu_s(&self) -> f64 {
-        self.sum(|pid| cpu_seconds(&pid.to_string()))
+        self.sum(cpu_seconds)
     }
 
     /// Memory of all members, in bytes; NaN without `--pids`.
@@ -85,14 +83,12 @@ impl Measuring {
     }
 }
 
-/// CPU time of all threads of a process; 0 where there is no `/proc`.
-pub fn cpu_seconds(process: &str) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // User and system time are the 12th and 13th fields after the process name. The name may
-    // contain any character, so split at the last parenthesis.
-    let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
-    let ticks: f64 = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
-    ticks / CPU_TICKS_PER_S
+/// CPU time of all threads of a process; NaN if it has ended.
+pub fn cpu_seconds(pid: u32) -> f64 {
+    let stat = Process::new(pid.cast_signed()).and_then(|process| process.stat());
+    stat.map_or(f64::NAN, |stat| {
+        (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64
+    })
 }
 
 /// Total bytes written to the block device of `directory`. The per-process counter is unsuitable,
@@ -107,10 +103,8 @@ fn written_bytes(directory: &Path) -> Option<f64> {
 }
 
 fn resident_bytes(pid: u32) -> f64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
-    let kib = line.split_whitespace().next().and_then(|kib| kib.parse::<f64>().ok());
-    kib.unwrap_or_default() * 1024.0
+    let memory = Process::new(pid.cast_signed()).and_then(|process| process.statm());
+    memory.map_or(f64::NAN, |memory| (memory.resident * procfs::page_size()) as f64)
 }
 
 #[cfg(test)]
@@ -118,10 +112,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_and_memory_are_nan_without_process_ids() {
+    fn cpu_and_memory_are_nan_unless_every_process_runs() {
         let of =
             |pids| Measuring { pids, disk: None, note: None, json: false, label: String::new() };
         assert!(of(Vec::new()).cpu_s().is_nan() && of(Vec::new()).memory_bytes().is_nan());
-        assert!(of(vec![std::process::id()]).cpu_s() >= 0.0);
+        let own = of(vec![std::process::id()]);
+        assert!(own.cpu_s() >= 0.0 && own.memory_bytes() > 1e6);
+        assert!(of(vec![std::process::id(), u32::MAX >> 1]).cpu_s().is_nan());
     }
 }

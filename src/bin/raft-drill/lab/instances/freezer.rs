@@ -43,7 +43,8 @@ pub fn thaw(trees: &[Tree]) -> io::Result<()> {
 
 /// Fails if a root is outside its container, because a process id may have been reused.
 fn parents_first(trees: &[Tree]) -> io::Result<Vec<i32>> {
-    if let Some(tree) = trees.iter().find(|it| !control_groups(it.root).contains(&it.container)) {
+    let is_outside = |tree: &&Tree| !procfs::is_in_control_group(tree.root, &tree.container);
+    if let Some(tree) = trees.iter().find(is_outside) {
         return Err(io::Error::other(format!("the container has no process {}", tree.root)));
     }
     let is_root = |process: Status| trees.iter().any(|tree| tree.root == process.pid);
@@ -52,15 +53,10 @@ fn parents_first(trees: &[Tree]) -> io::Result<Vec<i32>> {
     Ok(found.into_iter().map(|(_, pid)| pid).collect())
 }
 
-fn control_groups(pid: i32) -> String {
-    std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default()
-}
-
 /// Kills all processes of the `containers`, which are given by their whole ids.
 pub fn kill_containers(containers: &[String]) {
     let is_inside = |pid: &i32| {
-        let groups = control_groups(*pid);
-        containers.iter().any(|id| id.len() == ID_LENGTH && groups.contains(id))
+        containers.iter().any(|id| id.len() == ID_LENGTH && procfs::is_in_control_group(*pid, id))
     };
     procfs::pids().into_iter().filter(is_inside).for_each(procfs::kill);
 }
@@ -74,9 +70,9 @@ fn signal(pid: i32, signal: Signal) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
+    use ::procfs::process::Process;
     use std::io::{BufRead as _, BufReader};
     use std::process::{Child, Command, Stdio};
     use std::time::{Duration, Instant};
@@ -92,14 +88,14 @@ mod tests {
     }
 
     fn is_stopped(pid: i32) -> bool {
-        std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") T ")
+        Process::new(pid).unwrap().stat().unwrap().state == 'T'
     }
 
     #[test]
     fn freeze_stops_all_descendants_and_no_other_process_until_the_thaw() {
         let [(mut first, of_first), (mut second, of_second)] = [family(), family()];
         let ((mut stranger, outside), inside) = (family(), [of_first, of_second].concat());
-        let container = std::fs::read_to_string("/proc/self/cgroup").unwrap();
+        let container = Process::myself().unwrap().cgroups().unwrap().0.remove(0).pathname;
         let trees =
             [of_first, of_second].map(|[root, _]| Tree { root, container: container.clone() });
         freeze(&trees).unwrap();

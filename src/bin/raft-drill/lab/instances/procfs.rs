@@ -1,9 +1,9 @@
-//! Reads process information from `/proc`. Finds no processes on systems other than Linux.
+//! Finds and signals the processes that the lab has started, by what `/proc` says of them.
 
+use procfs::process::{FDTarget, Process, Task};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::PathBuf;
+use std::ffi::OsStr;
 
 /// The environment variable that holds the token of a [`Launch`].
 pub const TOKEN_VARIABLE: &str = "LAB_INSTANCE_TOKEN";
@@ -30,14 +30,15 @@ pub struct Status {
 
 impl Status {
     pub fn read(pid: i32) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        let mut fields = rest.split(' ');
-        let is_zombie = fields.next()? == "Z";
-        let program = program.as_bytes().escape_ascii().to_string();
-        let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        Some(Self { pid, program, is_zombie, parent, group })
+        let stat = Process::new(pid).ok()?.stat().ok()?;
+        let program = stat.comm.as_bytes().escape_ascii().to_string();
+        Some(Self {
+            pid,
+            program,
+            is_zombie: stat.state == 'Z',
+            parent: stat.ppid,
+            group: stat.pgrp,
+        })
     }
 
     /// The process and its ancestors.
@@ -48,12 +49,8 @@ impl Status {
 
     /// The value that the variable had when the process started.
     pub fn variable(&self, name: &str) -> Option<String> {
-        let environment = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
-        let value = |entry: &[u8]| {
-            let value = entry.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?;
-            String::from_utf8(value.to_vec()).ok()
-        };
-        environment.split(|byte| *byte == 0).find_map(value)
+        let mut environment = Process::new(self.pid).ok()?.environ().ok()?;
+        environment.remove(OsStr::new(name))?.into_string().ok()
     }
 
     /// Whether this process or an ancestor has the process group or the environment token of
@@ -72,12 +69,26 @@ pub fn runs(pid: i32) -> bool {
 
 /// The ids of all processes, in ascending order.
 pub fn pids() -> Vec<i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    let all = procfs::process::all_processes().into_iter().flatten().flatten();
+    all.map(|process| process.pid).collect()
 }
 
-fn threads(pid: i32) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().map(|it| it.path())
+fn threads(pid: i32) -> impl Iterator<Item = Task> {
+    Process::new(pid).and_then(|process| process.tasks()).into_iter().flatten().flatten()
+}
+
+/// Whether the process has the socket with this `inode` open.
+pub fn has_socket(pid: i32, inode: u32) -> bool {
+    let files = Process::new(pid).and_then(|process| process.fd()).into_iter().flatten();
+    files
+        .flatten()
+        .any(|file| matches!(file.target, FDTarget::Socket(it) if it == u64::from(inode)))
+}
+
+/// Whether the path of one of the process's control groups contains `part`.
+pub fn is_in_control_group(pid: i32, part: &str) -> bool {
+    let groups = Process::new(pid).and_then(|process| process.cgroups());
+    groups.is_ok_and(|groups| groups.0.iter().any(|group| group.pathname.contains(part)))
 }
 
 /// The children of `pid` and their descendants, the youngest first. The list omits daemons, which
@@ -86,8 +97,7 @@ pub fn offspring(pid: i32) -> Vec<i32> {
     let (mut found, mut parents) = (BTreeSet::new(), vec![pid]);
     while let Some(parent) = parents.pop() {
         for thread in threads(parent) {
-            let children = fs::read_to_string(thread.join("children")).unwrap_or_default();
-            let children = children.split(' ').filter_map(|pid| pid.parse().ok());
+            let children = thread.children().into_iter().flatten().map(u32::cast_signed);
             parents.extend(children.filter(|pid| found.insert(*pid)));
         }
     }
@@ -100,10 +110,7 @@ pub fn own_descendants() -> Vec<i32> {
 
 /// Whether a thread of `pid` or of its offspring computes, or waits for a core.
 pub fn is_busy(pid: i32) -> bool {
-    let is_runnable = |thread: PathBuf| {
-        let stat = fs::read_to_string(thread.join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
-    };
+    let is_runnable = |thread: Task| thread.stat().is_ok_and(|stat| stat.state == 'R');
     offspring(pid).into_iter().chain([pid]).flat_map(threads).any(is_runnable)
 }
 

@@ -172,7 +172,6 @@ impl Member {
             // session its own share of the CPU.
             rustix::process::setsid().ok();
         }
-        #[cfg(target_os = "linux")]
         if self.with_parent {
             use rustix::process::{Signal, set_parent_process_death_signal};
             set_parent_process_death_signal(Some(Signal::KILL)).map_err(|why| why.to_string())?;

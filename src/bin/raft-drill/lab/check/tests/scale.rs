@@ -72,11 +72,10 @@ fn judging_a_long_history() {
         let report = Report { history, verdict, title: String::new(), manual: None, repeats };
         std::hint::black_box(report.files());
         report.write_history(tempfile::tempfile().unwrap()).unwrap();
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or_default();
-        let (all, peak) = (began.elapsed(), peak.trim());
+        let status = procfs::process::Process::myself().unwrap().status().unwrap();
+        let (all, peak) = (began.elapsed(), status.vmhwm.unwrap());
         println!(
-            "{writes} writes: judged in {judged:.2?}, {all:.2?} with the reports; peak {peak}"
+            "{writes} writes: judged in {judged:.2?}, {all:.2?} with the reports; peak {peak} KiB"
         );
         let lost = verdict.judgement.audit.lost.len();
         assert_eq!((verdict.outcome, lost), (Outcome::Failed, 500 * history.faults.len()));

@@ -1,5 +1,4 @@
-//! Finds the process and the instance at the other end of a connection. The process can be
-//! identified only on Linux.
+//! Finds the process and the instance at the other end of a connection.
 
 use crate::lab::history::{InstanceId, NUMBER_VARIABLE, Process, Roster};
 use crate::lab::instances::procfs;
@@ -7,7 +6,6 @@ use crate::lab::instances::procfs::{Launch, Status};
 use crate::lab::run::Stage;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::fs;
 use std::iter::once_with;
 use std::net::{IpAddr, SocketAddr};
 
@@ -145,17 +143,11 @@ fn suspects(mut known: Vec<i32>) -> impl Iterator<Item = i32> {
 
 /// The process that has the socket open.
 fn owner(inode: u32, known: Vec<i32>) -> Option<Status> {
-    let socket = format!("socket:[{inode}]");
-    let has_socket = |pid: &i32| {
-        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files.filter_map(|file| fs::read_link(file.path()).ok()).any(|to| *to == *socket)
-    };
-    Status::read(suspects(known).find(has_socket)?)
+    Status::read(suspects(known).find(|pid| procfs::has_socket(*pid, inode))?)
 }
 
 /// The inode of the socket that connects `from` to `to`. Uses `sock_diag(7)`, because reading
 /// `/proc/net/tcp` takes 10 ms and some clients connect for each call.
-#[cfg(target_os = "linux")]
 fn inode(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
     use std::net::IpAddr;
@@ -197,12 +189,7 @@ fn inode(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     (response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && inode != 0).then_some(inode)
 }
 
-#[cfg(not(target_os = "linux"))]
-fn inode(_: SocketAddr, _: SocketAddr) -> Option<u32> {
-    None
-}
-
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::shared::launch;

@@ -9,6 +9,7 @@ use super::mounts::{self, Kind};
 use super::plan::copies::{FILE_NAME, PrivateCopy, Volume};
 use crate::lab::instances::files::copy;
 use crate::shared::docker;
+use procfs::process::{MMPermissions, MMapPath, Process};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs;
@@ -126,15 +127,19 @@ fn transfer(Transfer { from, to, parts }: &Transfer) -> Result<(), String> {
 /// Copies this program into `folder`, with the loader and the libraries that it has mapped, so that
 /// it needs nothing of the image in which it will run. Returns the words that start the copy.
 fn install(folder: &Path) -> io::Result<Vec<String>> {
-    let (own, maps) = (std::env::current_exe()?, fs::read_to_string("/proc/self/maps")?);
-    let executable = maps.lines().filter(|line| line.contains(" r-xp "));
-    let files = executable.filter_map(|line| Some(Path::new(&line[line.find('/')?..])));
+    let own = std::env::current_exe()?;
+    let maps = Process::myself().and_then(|process| process.maps()).map_err(io::Error::other)?;
+    let executable = maps.iter().filter(|map| map.perms.contains(MMPermissions::EXECUTE));
+    let files = executable.filter_map(|map| match &map.pathname {
+        MMapPath::Path(file) => Some(file),
+        _ => None,
+    });
     let (mut loader, mut program) = (Vec::new(), String::new());
     for file in files.collect::<BTreeSet<_>>() {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         let copy = folder.join(&*name).display().to_string();
         fs::copy(file, &copy)?;
-        if file == own {
+        if *file == own {
             program = copy;
         } else if name.starts_with("ld-") {
             loader = vec![copy, "--library-path".to_owned(), folder.display().to_string()];
@@ -172,7 +177,6 @@ mod tests {
         assert!(!at("copy/db.sock").exists());
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn installed_program_runs_from_its_folder() {
         let folder = tempfile::tempdir().unwrap();

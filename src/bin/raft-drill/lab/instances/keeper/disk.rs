@@ -200,7 +200,6 @@ fn has_changed(path: &Path, since: SystemTime) -> bool {
 }
 
 #[cfg(test)]
-#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use std::io::Write as _;

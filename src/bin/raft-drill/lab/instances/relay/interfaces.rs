@@ -196,7 +196,6 @@ fn set_link(interface: &Path, flags: Flags, attributes: &[u8]) -> io::Result<()>
 }
 
 /// See `rtnetlink(7)`.
-#[cfg(target_os = "linux")]
 fn tell_kernel(verb: Verb, message: &[u8]) -> io::Result<()> {
     use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
     const HEAD_BYTES: usize = 16;
@@ -222,9 +221,4 @@ fn tell_kernel(verb: Verb, message: &[u8]) -> io::Result<()> {
         0 => Ok(()),
         error => Err(io::Error::from_raw_os_error(-error)),
     }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn tell_kernel(_: Verb, _: &[u8]) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }

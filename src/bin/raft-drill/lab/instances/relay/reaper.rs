@@ -8,7 +8,6 @@ use std::process::Command;
 
 /// Runs `words`, and reaps all descendants that lose their parent, until that command has exited.
 pub fn reap_for(words: &[String]) -> Result<(), String> {
-    #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
         .map_err(|why| format!("cannot adopt orphans: {why}"))?;
     let child = Command::new(&words[0]).args(&words[1..]).spawn();

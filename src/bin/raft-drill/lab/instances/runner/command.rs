@@ -104,7 +104,6 @@ mod tests {
         assert_eq!((&*endless.wording, endless.output.len()), ("printed more than 16 MiB", 0));
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn command_that_times_out_ends_with_its_descendants_in_other_groups() {
         let script = "setsid sh -c 'echo $$ >&2; exec sleep 600'; true";
@@ -124,7 +123,6 @@ mod tests {
         }
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn command_is_busy_while_a_child_computes_but_not_once_it_has_slept() {
         let computing = "(while :; do :; done); true";
