@@ -16,7 +16,7 @@ use raft_node::net::tls::Dialling;
 use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -123,39 +123,17 @@ pub struct Link {
     current: Arc<watch::Sender<Option<SendRequest<Bytes>>>>,
     redial: Arc<Notify>,
     task: JoinHandle<()>,
-    token: Mutex<Option<http::HeaderValue>>,
 }
 
 impl Link {
     /// Starts connecting.
     pub fn open(endpoint: Endpoint) -> Self {
-        Self::open_with(endpoint, TLS.get().cloned())
-    }
-
-    /// Like [`Link::open`], but uses `tls` instead of the global TLS settings.
-    pub fn open_with(endpoint: Endpoint, tls: Option<Dialling>) -> Self {
+        let tls = TLS.get().cloned();
         let current = Arc::new(watch::Sender::new(None));
         let redial = Arc::new(Notify::new());
         let task =
             tokio::spawn(keep_connected(endpoint.clone(), tls, current.clone(), redial.clone()));
-        Self { endpoint, current, redial, task, token: Mutex::new(None) }
-    }
-
-    /// Sends the token of a login with all further calls.
-    pub fn set_token(&self, token: &str) {
-        *self.token() = token.parse().ok();
-    }
-
-    fn token(&self) -> MutexGuard<'_, Option<http::HeaderValue>> {
-        self.token.lock().expect("the lock is not poisoned")
-    }
-
-    fn head(&self, path: &'static str) -> http::Request<()> {
-        let mut head = head(path);
-        if let Some(token) = &*self.token() {
-            head.headers_mut().insert("token", token.clone());
-        }
-        head
+        Self { endpoint, current, redial, task }
     }
 
     /// The member's address.
@@ -180,7 +158,7 @@ impl Link {
     /// Sends one encoded request frame, and returns the response message without the frame header.
     pub async fn call(&self, path: &'static str, frame: Bytes) -> Result<Bytes, CallError> {
         let sender = self.current.borrow().clone().ok_or(CallError::NotConnected)?;
-        exchange(sender, self.head(path), frame).await
+        exchange(sender, head(path), frame).await
     }
 
     /// Like [`Link::call`], but times out after `deadline`.
@@ -223,7 +201,7 @@ impl Link {
         let broken = |_: h2::Error| CallError::Broken;
         let sender = self.current.borrow().clone().ok_or(CallError::NotConnected)?;
         let mut sender = sender.ready().await.map_err(|_| CallError::NotConnected)?;
-        let (answer, mut requests) = sender.send_request(self.head(path), false).map_err(broken)?;
+        let (answer, mut requests) = sender.send_request(head(path), false).map_err(broken)?;
         requests.send_data(frames, ends_requests).map_err(broken)?;
         let answers = answer.await.map_err(broken)?.into_body();
         Ok(Stream { requests, answers, buffer: BytesMut::new() })

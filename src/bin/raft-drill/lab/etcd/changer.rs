@@ -6,9 +6,9 @@
 //! to decode any other. It creates counter keys only if no watch covers a key that can be
 //! rewritten.
 
+use super::client::Client;
 use super::cluster::Cluster;
 use crate::lab::history::{History, Keys, directory};
-use crate::shared::grpc;
 use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
@@ -64,7 +64,8 @@ pub async fn run(cluster: &Cluster) -> ! {
         };
         for change in changes {
             // Skip the rest of this round if a fault keeps the cluster from serving.
-            if cluster.ask(grpc::TXN, &request(&change, count)).await.is_err() {
+            let send = |to: Client, txn| async move { to.kv().txn(txn).await };
+            if cluster.ask(request(&change, count), send).await.is_err() {
                 break;
             }
         }

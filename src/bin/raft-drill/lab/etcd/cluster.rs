@@ -1,6 +1,7 @@
 //! A running cluster, and what the faults do to it.
 
 use super::access::Access;
+use super::client::{Client, within};
 use super::login::Passwords;
 use super::members::Members;
 use super::monitor::BUSY_DEADLINE;
@@ -13,18 +14,18 @@ use crate::lab::faults::{Aim, Kind, Need};
 use crate::lab::history::{Fault, History, Ms, member_name};
 use crate::lab::run::Stage;
 use crate::shared::cluster::member::System;
-use crate::shared::cluster::survey;
-use crate::shared::grpc::{self, CallError, Link};
+use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use prost::Message;
 use raft_node::proto::etcdserverpb::{
-    AuthEnableRequest, CompactionRequest, CompactionResponse, DeleteRangeRequest,
-    MoveLeaderRequest, PutRequest,
+    AuthEnableRequest, CompactionRequest, DeleteRangeRequest, MoveLeaderRequest, PutRequest,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
+use tonic::{Response, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
 
 const SETTLE_WITHIN: Duration = Duration::from_mins(1);
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ pub struct Cluster {
     pub stage: Arc<Stage>,
     pub access: Access,
     members: Members,
-    links: Vec<Arc<Link>>,
+    clients: Vec<Client>,
     /// The time that a client may take to recover.
     limit: Ms,
 }
@@ -53,9 +54,9 @@ impl Cluster {
         limit: Ms,
     ) -> Result<Self, String> {
         members.start().await?;
-        let links: Vec<_> = (0..stage.size).map(|member| members.link(member)).collect();
-        monitor::start(&stage, &links);
-        let cluster = Self { stage, access, members, links, limit };
+        let clients: Vec<_> = (0..stage.size).map(|member| members.client(member)).collect();
+        monitor::start(&stage, &clients);
+        let cluster = Self { stage, access, members, clients, limit };
         cluster.settle().await?;
         if let Some(passwords) = &cluster.access.passwords {
             cluster.demand_logins(passwords).await?;
@@ -77,14 +78,15 @@ impl Cluster {
     }
 
     async fn demand_logins(&self, passwords: &Passwords) -> Result<(), String> {
-        for link in &self.links {
-            tokio::spawn(login::stay_logged_in(link.clone(), passwords.root.clone()));
+        for client in &self.clients {
+            tokio::spawn(login::stay_logged_in(client.clone(), passwords.root.clone()));
         }
         for (user, role) in passwords.users() {
-            self.ask("/etcdserverpb.Auth/UserAdd", &user).await?;
-            self.ask("/etcdserverpb.Auth/UserGrantRole", &role).await?;
+            self.ask(user, |to, user| async move { to.auth().user_add(user).await }).await?;
+            self.ask(role, |to, role| async move { to.auth().user_grant_role(role).await }).await?;
         }
-        self.ask(login::AUTH_ENABLE, &AuthEnableRequest {}).await?;
+        self.ask(AuthEnableRequest {}, |to, it| async move { to.auth().auth_enable(it).await })
+            .await?;
         self.await_followers().await;
         self.settle().await
     }
@@ -93,22 +95,26 @@ impl Cluster {
         self.members.system()
     }
 
-    /// The leader that `link`'s member follows, if that member is ready.
-    async fn followed(&self, link: &Link) -> Option<u64> {
+    /// The leader that `client`'s member follows, if that member is ready.
+    async fn followed(&self, client: &Client) -> Option<u64> {
         let is_etcd = self.system() == System::Etcd;
-        if !is_etcd && !survey::is_serving_within(link, "ready", BUSY_DEADLINE).await.ok()? {
-            return None;
+        if !is_etcd {
+            let ready = HealthCheckRequest { service: "ready".to_owned() };
+            let health = within(BUSY_DEADLINE, client.health().check(ready)).await.ok()?;
+            if health.status() != ServingStatus::Serving {
+                return None;
+            }
         }
         // Also test the member with a read if it is etcd, or if the lab has a login. Otherwise skip
         // the read, which would fail if the user has enabled authentication.
         if is_etcd || self.access.passwords.is_some() {
-            monitor::read(link, BUSY_DEADLINE).await.ok()?;
+            monitor::read(client, BUSY_DEADLINE).await?;
         }
-        Some(monitor::status(link, BUSY_DEADLINE).await?.leader)
+        Some(monitor::status(client, BUSY_DEADLINE).await?.leader)
     }
 
     pub async fn is_settled(&self) -> bool {
-        let followed = join_all(self.links.iter().map(|link| self.followed(link))).await;
+        let followed = join_all(self.clients.iter().map(|client| self.followed(client))).await;
         let history = self.stage.history();
         history
             .etcd
@@ -192,11 +198,13 @@ impl Cluster {
                 let transferee = (member + usize::from(is_leader)) % self.stage.voters;
                 let request =
                     MoveLeaderRequest { target_id: self.stage.history().etcd.ids[transferee] };
-                self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
+                let send = |to: Client, it| async move { to.maintenance().move_leader(it).await };
+                self.ask(request, send).await?;
             }
             (Kind::DeleteKey, ..) => self.delete_keys(fault).await?,
             (kind, _, Some(passwords)) if kind.row().need == Need::Login => {
-                self.ask("/etcdserverpb.Auth/UserChangePassword", &passwords.renewal()).await?;
+                let send = |to: Client, it| async move { to.auth().user_change_password(it).await };
+                self.ask(passwords.renewal(), send).await?;
                 self.await_followers().await;
                 self.stage.activate(fault);
             }
@@ -213,8 +221,7 @@ impl Cluster {
         };
         let keys = self.stage.review(of_all).await;
         for key in &keys {
-            let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
-            self.ask(grpc::DELETE_RANGE, &delete).await?;
+            self.delete(key.clone().into()).await?;
         }
         let names: Vec<String> = keys.iter().map(|key| quoted(key)).collect();
         self.stage.history().faults[fault.id].note = if keys.is_empty() {
@@ -229,7 +236,7 @@ impl Cluster {
     /// because in an interactive lab another fault may block a member.
     async fn await_followers(&self) {
         let applied = async |member: usize| {
-            let status = monitor::status(&self.links[member], BUSY_DEADLINE).await;
+            let status = monitor::status(&self.clients[member], BUSY_DEADLINE).await;
             status.map(|status| status.raft_applied_index)
         };
         let all = async {
@@ -275,36 +282,46 @@ impl Cluster {
         }
     }
 
+    /// Deletes `key`, and returns the store's revision.
+    async fn delete(&self, key: Bytes) -> Result<i64, String> {
+        let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        let answer =
+            self.ask(request, |to, it| async move { to.kv().delete_range(it).await }).await?;
+        Ok(answer.header.map_or(0, |header| header.revision))
+    }
+
     async fn compact(&self) -> Result<String, String> {
-        let key = bytes::Bytes::from(COMPACTION_KEY);
-        self.ask(grpc::PUT, &PutRequest { key: key.clone(), ..PutRequest::default() }).await?;
-        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let revision = self.ask(grpc::DELETE_RANGE, &delete).await?;
+        let put = PutRequest { key: COMPACTION_KEY.into(), ..PutRequest::default() };
+        self.ask(put, |to, put| async move { to.kv().put(put).await }).await?;
+        let revision = self.delete(COMPACTION_KEY.into()).await?;
         let request = CompactionRequest { revision, physical: false };
-        self.ask("/etcdserverpb.KV/Compact", &request).await?;
+        self.ask(request, |to, it| async move { to.kv().compact(it).await }).await?;
         self.await_followers().await;
         Ok(format!("compacted at revision {revision}"))
     }
 
-    /// Sends `request` to the leader, and returns the response's revision. Retries, because a busy
-    /// host or an election can make an attempt fail.
-    pub async fn ask(&self, path: &'static str, request: &impl Message) -> Result<i64, String> {
+    /// Lets `send` pass `request` to the leader. Retries, because a busy host or an election can
+    /// make an attempt fail. The response is empty if an attempt was applied but not answered.
+    pub async fn ask<R: Clone, T: Default, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        request: R,
+        send: impl Fn(Client, R) -> F,
+    ) -> Result<T, String> {
         let deadline = Instant::now() + ASK_WITHIN;
         loop {
-            let link = &self.links[self.leader().await?];
-            // Any response decodes as a `CompactionResponse`, whose only field is the common
-            // header.
-            match link.unary::<CompactionResponse>(path, request, DEADLINE).await {
-                Ok(response) => return Ok(response.header.map_or(0, |header| header.revision)),
-                // These errors mean that an earlier attempt was applied.
-                Err(CallError::Status { message, .. })
-                    if message.ends_with("already exists") || message.ends_with("compacted") =>
-                {
-                    return Ok(0);
-                }
-                Err(why) if Instant::now() > deadline => return Err(why.to_string()),
-                Err(_) => sleep(5 * POLL_INTERVAL).await,
+            let leader = self.clients[self.leader().await?].clone();
+            let why = match within(DEADLINE, send(leader, request.clone())).await {
+                Ok(response) => return Ok(response),
+                Err(status) => status.message().to_owned(),
+            };
+            // These errors mean that an earlier attempt was applied.
+            if why.ends_with("already exists") || why.ends_with("compacted") {
+                return Ok(T::default());
             }
+            if Instant::now() > deadline {
+                return Err(why);
+            }
+            sleep(5 * POLL_INTERVAL).await;
         }
     }
 }

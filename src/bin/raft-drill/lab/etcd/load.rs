@@ -2,12 +2,13 @@
 //! member.
 
 use super::access::Access;
+use super::client::{Client, within};
 use super::cluster::Cluster;
 use super::login;
 use super::proxy::tls::Tls;
 use crate::lab::history::Ms;
-use crate::shared::grpc::{self, Endpoint, Link};
-use raft_node::proto::etcdserverpb::{PutRequest, PutResponse};
+use raft_node::net::dial::Dialer;
+use raft_node::proto::etcdserverpb::PutRequest;
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -45,28 +46,26 @@ impl Load {
         let (stage, Access { local_members, tls, passwords, .. }) =
             (&cluster.stage, &cluster.access);
         let tls = tls.as_ref().map(Tls::dialling).transpose()?;
-        let endpoints = local_members.iter().map(|address| address.to_string().parse());
-        let endpoints: Vec<Endpoint> = endpoints.collect::<Result<_, _>>()?;
-        let (mut links, mut logins, mut member) = (Vec::new(), JoinSet::new(), 0);
+        let dialer = tls.map_or_else(Dialer::plain, Dialer::secured);
+        let (mut clients, mut logins, mut member) = (Vec::new(), JoinSet::new(), 0);
         loop {
             tokio::time::sleep(INTERVAL).await;
             if !self.figures().running {
-                links.clear();
+                clients.clear();
                 logins = JoinSet::new();
                 continue;
             }
-            if links.is_empty() {
-                let open = |to: &Endpoint| Arc::new(Link::open_with(to.clone(), tls.clone()));
-                links.extend(endpoints.iter().map(open));
-                for (link, passwords) in links.iter().zip(passwords.iter().cycle()) {
-                    logins.spawn(login::stay_logged_in(link.clone(), passwords.root.clone()));
+            if clients.is_empty() {
+                clients.extend(local_members.iter().map(|address| Client::new(&dialer, *address)));
+                for (client, passwords) in clients.iter().zip(passwords.iter().cycle()) {
+                    logins.spawn(login::stay_logged_in(client.clone(), passwords.root.clone()));
                 }
             }
             let value = self.figures().writes.to_string().into();
             let put = PutRequest { key: KEY.into(), value, ..PutRequest::default() };
             let sent = stage.now();
-            while links[member].unary::<PutResponse>(grpc::PUT, &put, DEADLINE).await.is_err() {
-                member = (member + 1) % links.len();
+            while within(DEADLINE, clients[member].kv().put(put.clone())).await.is_err() {
+                member = (member + 1) % clients.len();
                 tokio::time::sleep(BACKOFF).await;
             }
             let (now, mut figures) = (stage.now(), self.figures());

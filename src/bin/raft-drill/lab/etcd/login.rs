@@ -1,15 +1,12 @@
 //! `--login`: the application's user, and the lab's own tokens.
 
-use crate::shared::grpc::{CallError, Link};
+use super::client::{Client, within};
 use raft_node::proto::etcdserverpb as pb;
 use rand::distr::{Alphanumeric, SampleString as _};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The application's user. The lab itself is `root`, so that its tokens outlast the faults.
 pub const USER: &str = "app";
-pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
-pub const AUTH_ENABLE: &str = "/etcdserverpb.Auth/AuthEnable";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -43,18 +40,15 @@ impl Passwords {
     }
 }
 
-/// Logs `link` in whenever its member refuses a read. etcd forgets its tokens at a restart.
-pub async fn stay_logged_in(link: Arc<Link>, password: String) {
+/// Logs `client` in whenever a read fails. etcd forgets its tokens at a restart.
+pub async fn stay_logged_in(client: Client, password: String) {
     let login = pb::AuthenticateRequest { name: "root".to_owned(), password };
     let read = pb::RangeRequest { key: vec![0].into(), serializable: true, ..Default::default() };
     loop {
-        let found =
-            link.unary::<pb::RangeResponse>(crate::shared::grpc::RANGE, &read, DEADLINE).await;
-        if matches!(found, Err(CallError::Status { .. }))
-            && let Ok(pb::AuthenticateResponse { token, .. }) =
-                link.unary(AUTHENTICATE, &login, DEADLINE).await
+        if within(DEADLINE, client.kv().range(read.clone())).await.is_err()
+            && let Ok(answer) = within(DEADLINE, client.auth().authenticate(login.clone())).await
         {
-            link.set_token(&token);
+            client.set_token(&answer.token);
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

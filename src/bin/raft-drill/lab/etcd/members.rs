@@ -1,5 +1,6 @@
 //! The members' processes, with the proxy in front of all their ports.
 
+use super::client::Client;
 use super::proxy;
 use super::proxy::{Caller, Route};
 use crate::lab::history::member_name;
@@ -8,8 +9,8 @@ use crate::shared::cluster::control::{Cluster as _, Fault};
 use crate::shared::cluster::member::System;
 use crate::shared::cluster::port::Port;
 use crate::shared::cluster::processes::Processes;
-use crate::shared::grpc::Link;
 use futures_util::future::try_join_all;
+use raft_node::net::dial::Dialer;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,9 +52,9 @@ impl Members {
         loopback(self.processes.members[member].client_port)
     }
 
-    /// Opens a connection to the member that bypasses the proxy.
-    pub fn link(&self, member: usize) -> Arc<Link> {
-        Arc::new(Link::open(self.processes.endpoints().swap_remove(member)))
+    /// A client of the member that bypasses the proxy.
+    pub fn client(&self, member: usize) -> Client {
+        Client::new(&Dialer::plain(), self.address(member))
     }
 
     /// Starts all members, and waits until they listen.

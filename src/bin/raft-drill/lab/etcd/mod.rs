@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod changer;
+mod client;
 pub mod cluster;
 pub mod load;
 pub mod login;

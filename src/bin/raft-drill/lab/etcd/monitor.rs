@@ -1,15 +1,15 @@
 //! Records the cluster's actual state, over connections that bypass the proxy and its faults.
 
+use super::client::{Client, within};
 use super::wire::LOGIN;
 use crate::lab::history::{Change, Election, History, Ms, Role, member_name};
 use crate::lab::instances::procfs;
 use crate::lab::run::Stage;
-use crate::shared::grpc::{self, CallError, Link};
-use prost::Message as _;
+use futures_util::stream::{self, StreamExt as _};
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse, StatusRequest,
-    StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    StatusResponse, WatchCreateRequest, WatchRequest,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -30,14 +30,14 @@ const PROBE_GAP_MAX: Ms = 600;
 /// The id of the leader and the term, as each member reports them.
 type Views = Arc<Mutex<Vec<Option<(u64, u64)>>>>;
 
-pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
-    let views: Views = Arc::new(Mutex::new(vec![None; links.len()]));
-    for (member, link) in links.iter().enumerate() {
-        tokio::spawn(follow_role(stage.clone(), link.clone(), member, views.clone()));
+pub fn start(stage: &Arc<Stage>, clients: &[Client]) {
+    let views: Views = Arc::new(Mutex::new(vec![None; clients.len()]));
+    for (member, client) in clients.iter().enumerate() {
+        tokio::spawn(follow_role(stage.clone(), client.clone(), member, views.clone()));
     }
-    tokio::spawn(follow_leases(stage.clone(), links.to_vec()));
-    tokio::spawn(probe(stage.clone(), links.to_vec()));
-    tokio::spawn(follow_changes(stage.clone(), links.to_vec()));
+    tokio::spawn(follow_leases(stage.clone(), clients.to_vec()));
+    tokio::spawn(probe(stage.clone(), clients.to_vec()));
+    tokio::spawn(follow_changes(stage.clone(), clients.to_vec()));
     tokio::spawn(follow_processes(stage.clone()));
 }
 
@@ -51,11 +51,11 @@ async fn follow_processes(stage: Arc<Stage>) {
     }
 }
 
-async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: Views) {
+async fn follow_role(stage: Arc<Stage>, client: Client, member: usize, views: Views) {
     loop {
         let asked = stage.now();
         let deadline = if stage.is_unattended { BUSY_DEADLINE } else { DEADLINE / 2 };
-        let status = status(&link, deadline).await;
+        let status = status(&client, deadline).await;
         if let Some(head) = status.as_ref().and_then(|status| status.header) {
             stage.history().etcd.ids[member] = head.member_id;
         }
@@ -102,26 +102,25 @@ fn note_role(
     }
 }
 
-pub async fn status(link: &Link, deadline: Duration) -> Option<StatusResponse> {
-    link.unary(grpc::STATUS, &StatusRequest::default(), deadline).await.ok()
+pub async fn status(client: &Client, deadline: Duration) -> Option<StatusResponse> {
+    within(deadline, client.maintenance().status(StatusRequest::default())).await.ok()
 }
 
 /// A linearizable read.
-pub async fn read(link: &Link, deadline: Duration) -> Result<RangeResponse, CallError> {
+pub async fn read(client: &Client, deadline: Duration) -> Option<RangeResponse> {
     let read = RangeRequest { key: vec![0].into(), ..RangeRequest::default() };
-    link.unary(grpc::RANGE, &read, deadline).await
+    within(deadline, client.kv().range(read)).await.ok()
 }
 
 /// Records the periods in which the cluster is available. The time between two consecutive reads
 /// counts if both succeed in the same term.
-async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
+async fn probe(stage: Arc<Stage>, clients: Vec<Client>) {
     let mut previous = None;
     loop {
         sleep(PROBE_INTERVAL).await;
         let Some(leader) = stage.history().etcd.leader else { continue };
-        let term = read(&links[leader], DEADLINE)
+        let term = read(&clients[leader], DEADLINE)
             .await
-            .ok()
             .and_then(|answer| answer.header)
             .map(|head| head.raft_term);
         let is_same_term = std::mem::replace(&mut previous, term) == term;
@@ -134,11 +133,12 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     }
 }
 
-async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
+async fn follow_leases(stage: Arc<Stage>, clients: Vec<Client>) {
     loop {
         sleep(LEASES_INTERVAL).await;
         let Some(leader) = stage.history().etcd.leader else { continue };
-        let list = links[leader].unary(grpc::LEASE_LEASES, &LeaseLeasesRequest {}, DEADLINE).await;
+        let list =
+            within(DEADLINE, clients[leader].lease().lease_leases(LeaseLeasesRequest {})).await;
         let Ok(LeaseLeasesResponse { leases, .. }) = list else { continue };
         let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
         let now = stage.now();
@@ -160,7 +160,7 @@ async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
 }
 
 /// Watches all keys at the leader.
-async fn follow_changes(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
+async fn follow_changes(stage: Arc<Stage>, clients: Vec<Client>) {
     let mut next = 1;
     loop {
         sleep(STATUS_INTERVAL).await;
@@ -171,13 +171,13 @@ async fn follow_changes(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
             }
         };
         tokio::select! {
-            _ = read_changes(&stage, &links[leader], &mut next) => {}
+            _ = read_changes(&stage, &clients[leader], &mut next) => {}
             () = deposed => {}
         }
     }
 }
 
-async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> {
+async fn read_changes(stage: &Stage, client: &Client, next: &mut i64) -> Option<()> {
     let create = WatchCreateRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -185,9 +185,11 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
         ..WatchCreateRequest::default()
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut stream = link.open_stream(grpc::WATCH, grpc::encode_frame(&request)).await.ok()?;
+    // The requests never end, because a server may end the watch with them.
+    let requests = stream::iter([request]).chain(stream::pending());
+    let mut responses = client.watch().watch(requests).await.ok()?.into_inner();
     loop {
-        let response = WatchResponse::decode(stream.next().await.ok()??).ok()?;
+        let response = responses.message().await.ok()??;
         if response.compact_revision != 0 {
             // Skip the compacted changes. No client is blamed for missing an unrecorded change.
             *next = response.compact_revision;

@@ -165,17 +165,8 @@ pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, Str
 
 /// Whether the member's gRPC health reports `service` as SERVING.
 pub async fn is_serving(link: &Link, service: &str) -> Result<bool, CallError> {
-    is_serving_within(link, service, REQUEST_DEADLINE).await
-}
-
-/// Like [`is_serving`], but times out after `deadline`.
-pub async fn is_serving_within(
-    link: &Link,
-    service: &str,
-    deadline: Duration,
-) -> Result<bool, CallError> {
     let request = HealthCheckRequest { service: service.to_owned() };
-    let answer: HealthCheckResponse = link.unary(HEALTH_CHECK, &request, deadline).await?;
+    let answer: HealthCheckResponse = link.unary(HEALTH_CHECK, &request, REQUEST_DEADLINE).await?;
     Ok(answer.status() == ServingStatus::Serving)
 }
 

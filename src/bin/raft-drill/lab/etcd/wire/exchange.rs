@@ -3,7 +3,6 @@
 use super::messages::{Messages, Payload};
 use super::piece::{Headers, Part, header};
 use super::requests::{conclude, describe, hash};
-use crate::lab::etcd::login::{AUTH_ENABLE, AUTHENTICATE};
 use crate::lab::faults::Kind;
 use crate::lab::history::{Call, Connection, Ending, History, Keys, LAB, Method, Ms, Watch, Write};
 use crate::lab::report::secrets;
@@ -31,7 +30,7 @@ const METHODS: [(Method, &str, &str); 12] = [
     (Method::Watch, grpc::WATCH, "/watch"),
     (Method::Lock, "/v3lockpb.Lock/Lock", "/lock/lock"),
     (Method::Campaign, "/v3electionpb.Election/Campaign", "/election/campaign"),
-    (Method::Authenticate, AUTHENTICATE, "/auth/authenticate"),
+    (Method::Authenticate, "/etcdserverpb.Auth/Authenticate", "/auth/authenticate"),
 ];
 
 const UNDECODED: &str = "the lab could not decode a message, which was compressed or malformed";
@@ -89,7 +88,7 @@ impl Exchange {
         let is =
             |(grpc, json): (&str, &str)| if is_json { path.ends_with(json) } else { path == grpc };
         let mut history = stage.history();
-        if is((AUTH_ENABLE, "/auth/enable")) && !history.course.needs_login {
+        if is(("/etcdserverpb.Auth/AuthEnable", "/auth/enable")) && !history.course.needs_login {
             history.go_blind(LOGIN);
         }
         let (method, ..) = METHODS.into_iter().find(|(_, grpc, json)| is((grpc, json)))?;
