@@ -165,9 +165,9 @@ mod tests {
     }
 
     #[test]
-    fn ca_file_expires_with_its_last_certificate() {
-        let [old, new] = ["old", "new"].map(Holder::new);
-        let file = [old.by(&old, 2020), new.by(&new, 2040)];
+    fn ca_file_expires_with_its_latest_certificate() {
+        let [old, new, older] = ["old", "new", "older"].map(Holder::new);
+        let file = [old.by(&old, 2020), new.by(&new, 2040), older.by(&older, 2010)];
         assert_eq!(Expiry::of_ca_file(&file), Some(expiry(2040, Some("new"))));
     }
 

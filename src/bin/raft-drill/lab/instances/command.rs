@@ -206,7 +206,9 @@ mod tests {
         let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM
             echo "up $SECRET"; while :; do sleep 0.05; done) 2>/dev/null & wait"#;
         let application = launcher.start(&["sh", "-c", script], None).unwrap();
+        let deadline = std::time::Instant::now() + Duration::from_mins(2);
         while stage.history().output.is_empty() {
+            assert!(std::time::Instant::now() < deadline, "the application has printed nothing");
             sleep(POLL_INTERVAL).await;
         }
         application.end().await;

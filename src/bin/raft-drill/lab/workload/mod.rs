@@ -237,15 +237,21 @@ mod tests {
     use super::*;
     use crate::lab::history::Ledger;
 
+    async fn until(holds: impl Fn() -> bool) {
+        let deadline = std::time::Instant::now() + std::time::Duration::from_mins(2);
+        while !holds() {
+            assert!(std::time::Instant::now() < deadline, "the workload has made no progress");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Runs the scripts in `dir` for one instance, until the ledger has what is `awaited`.
     async fn ledger(write: &str, read: &str, awaited: impl Fn(&Ledger) -> bool) -> Ledger {
         let dir = tempfile::tempdir().unwrap();
         let prober = Arc::new(Prober::sample(vec![("DIR", dir.path().display().to_string())]));
         let script = |text: &str| format!("cd $DIR; {text}").parse().unwrap();
         Workload::start(prober.clone(), script(write), Some(&script(read)));
-        while !awaited(&prober.launcher.stage.history().ledger) {
-            sleep(POLL_INTERVAL).await;
-        }
+        until(|| awaited(&prober.launcher.stage.history().ledger)).await;
         prober.launcher.stage.history().ledger.clone()
     }
 
@@ -286,9 +292,7 @@ mod tests {
         let script = "echo for $LAB_INSTANCE; while read n; do test $n = 2 || echo $n; done";
         Workload::start(prober.clone(), Probe::writer(script).unwrap(), None);
         let history = || prober.launcher.stage.history();
-        while history().ledger.acknowledged(0).count() < 3 {
-            sleep(POLL_INTERVAL).await;
-        }
+        until(|| history().ledger.acknowledged(0).count() >= 3).await;
         let history = history();
         assert!(history.ledger.acknowledged(0).map(|entry| entry.number).take(3).eq([1, 3, 4]));
         assert_eq!(history.output[0].1, "writer for the application: for 1");
