@@ -103,17 +103,17 @@ impl Header {
 
     fn encode(&mut self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
-        bytes[4..8].copy_from_slice(&MAGIC);
-        bytes[8..10].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[12..16].copy_from_slice(&self.mask.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.place.segment.to_le_bytes());
-        bytes[24..32].copy_from_slice(&self.place.offset_bytes.to_le_bytes());
-        bytes[32..36].copy_from_slice(&self.body_bytes.to_le_bytes());
-        bytes[36..40].copy_from_slice(&self.body_crc.to_le_bytes());
-        bytes[40..44].copy_from_slice(&self.place.previous.to_le_bytes());
-        bytes[48..56].copy_from_slice(&self.durable_bytes.to_le_bytes());
+        put(&mut bytes, 4, MAGIC);
+        put(&mut bytes, 8, VERSION.to_le_bytes());
+        put(&mut bytes, 12, self.mask.to_le_bytes());
+        put(&mut bytes, 16, self.place.segment.to_le_bytes());
+        put(&mut bytes, 24, self.place.offset_bytes.to_le_bytes());
+        put(&mut bytes, 32, self.body_bytes.to_le_bytes());
+        put(&mut bytes, 36, self.body_crc.to_le_bytes());
+        put(&mut bytes, 40, self.place.previous.to_le_bytes());
+        put(&mut bytes, 48, self.durable_bytes.to_le_bytes());
         self.link = crc32c::crc32c(&bytes[4..]);
-        bytes[0..4].copy_from_slice(&self.link.to_le_bytes());
+        put(&mut bytes, 0, self.link.to_le_bytes());
         bytes
     }
 
@@ -173,7 +173,7 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, place: Place, durable_bytes: u64) -> u3
         body_crc: crc32c::crc32c(&buffer[HEADER_BYTES..]),
         mask,
     };
-    buffer[..HEADER_BYTES].copy_from_slice(&header.encode());
+    put(buffer, 0, header.encode());
     header.link
 }
 
@@ -240,6 +240,12 @@ pub(in crate::storage) fn split_mix(state: &mut u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     word ^ (word >> 31)
+}
+
+/// Unlike `copy_from_slice`, this compiles to a plain store in every profile.
+#[inline]
+fn put<const N: usize>(bytes: &mut [u8], at: usize, field: [u8; N]) {
+    *bytes[at..].first_chunk_mut().expect("the field lies within the header") = field;
 }
 
 fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
