@@ -47,7 +47,7 @@ async fn console_shows_a_stopped_member_fall_behind_and_catch_up() {
             && are_equal_and_committed(&rows[..2])
     })
     .await;
-    browser.counts("#logs line.commit", 3).await;
+    browser.counts("#logs .log:not(.away) line.commit", 2).await;
 
     // The newest election is open, and tells of no failure.
     browser.counts(".election[open]", 1).await;
@@ -59,6 +59,65 @@ async fn console_shows_a_stopped_member_fall_behind_and_catch_up() {
 
     cluster.restart(3);
     rows_show(&browser, "equal logs again", are_equal_and_committed).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn console_opened_after_a_leader_was_killed_shows_all_entries_that_it_created() {
+    let (browser, mut cluster, addr) = start(Options::default().long_timeouts()).await;
+    cluster.lead_with(3, &[1, 2, 3]).await;
+    let old = cluster.settled().await;
+    for _ in 0..4 {
+        cluster.client(1).surely_put("key", "value").await;
+    }
+    cluster.kill(3);
+    let new = cluster.settled_among(&[1, 2]).await;
+    browser.open(&addr, "cluster").await;
+    let first_entry_and_writes = format!("{0} {0} {0} {0} {0}", old.term);
+    rows_show(&browser, "the killed leader's whole log", |rows| {
+        let held = rows[2].replace('?', "");
+        held.ends_with(&first_entry_and_writes)
+            && rows[0].starts_with(&format!("{held} {}", new.term))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn console_adds_to_a_silent_members_log_only_what_the_other_logs_prove() {
+    let (browser, _cluster, addr) = start(Options::single()).await;
+    browser.open(&addr, "cluster").await;
+    // The other log has entries 1 to 7 of term 1, and 8 to 9 of term 2. Member 3 has reported
+    // `last` entries of term 1.
+    let script = r#"return import("/console/cluster/logs.js").then(({ logOf }) => {
+        const report = (last_index, term_starts, match_indexes) =>
+            ({ log: { last_index, term_starts }, commit_index: 3, match_indexes });
+        const end = ({ last = 3, leader = "3", confirmed = 0, silent_ms = 1 }) => {
+            const own = report(last, [[1, 1]], {});
+            const other = report(9, [[1, 1], [8, 2]], { 3: confirmed });
+            const member = { id: "3", silent_ms, report: last ? own : null };
+            return logOf(member, [other], [{ leader, term: 1 }])?.log.last_index ?? null;
+        };
+        return {
+            leader: end({}),
+            leader_without_a_report: end({ last: 0 }),
+            leader_with_a_lost_entry: end({ last: 8 }),
+            leader_that_answers: end({ silent_ms: null }),
+            follower: end({ leader: "1" }),
+            follower_without_a_report: end({ leader: "1", last: 0 }),
+            follower_that_confirmed: end({ leader: "1", last: 8, confirmed: 9 }),
+        };
+    });"#;
+    let expected = json!({
+        "leader": 7,
+        "leader_without_a_report": 7,
+        "leader_with_a_lost_entry": 8,
+        "leader_that_answers": 3,
+        "follower": 3,
+        "follower_without_a_report": null,
+        "follower_that_confirmed": 9,
+    });
+    assert_eq!(browser.run(script).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

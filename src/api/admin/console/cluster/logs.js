@@ -5,7 +5,12 @@ import { isReachable, nameOf } from "../lib/feed.js";
 import { grouped } from "../lib/format.js";
 
 /** @import { Cluster, Member, Report } from "../lib/feed.js" */
+/** @import { Election } from "./history.js" */
 /** @typedef {number | null} Column an index, or null where indexes are left out */
+/**
+ * @typedef {Pick<Report, "log" | "commit_index"> & {isInferred?: boolean}} Log What is known of a
+ *   member's log. An inferred log is a part of another member's, and has that one's commit index.
+ */
 
 /** Sizes in pixels. They must match the style sheet's sizes for the names beside the rows. */
 const [TOP, ROW, BOX, NAMES, DIGIT] = [30, 34, 26, 76, 7];
@@ -16,9 +21,36 @@ const COLOURS = 5;
 
 /**
  * The last index of a log. A report whose conditions cannot be read has only the commit index.
- * @param {Report} report
+ * @param {Log} known
  */
 const endOf = ({ log, commit_index: commit }) => log?.last_index ?? commit;
+
+/**
+ * The most that is known of a member's log. The last report of a silent member may be seconds older
+ * than its end, so the other logs add to it: a leader has held each entry that it created, and a
+ * follower each entry that it confirmed. Two logs with the same entry are equal up to it (§5.3).
+ * @param {Member} member
+ * @param {Report[]} reports the reports of all members
+ * @param {Pick<Election, "leader" | "term">[]} elections
+ * @returns {Log | null}
+ */
+export function logOf(member, reports, elections) {
+  if (isReachable(member)) return member.report;
+  const led = elections.filter(({ leader }) => leader === member.id).map(({ term }) => term);
+  const inferred = reports.flatMap(({ log, commit_index: commit, match_indexes: confirmed }) => {
+    if (!log) return [];
+    const starts = log.term_starts;
+    const created = starts.map(([, term], at) =>
+      (led.includes(term) ? (starts[at + 1]?.[0] ?? log.last_index + 1) - 1 : 0));
+    const end = Math.min(Math.max(confirmed[member.id] ?? 0, ...created), log.last_index);
+    const part = { last_index: end, term_starts: starts.filter(([first]) => first <= end) };
+    return end > 0 ? [{ log: part, commit_index: Math.min(commit, end), isInferred: true }] : [];
+  });
+  const lastTerm = (/** @type {Log} */ { log }) => log?.term_starts.at(-1)?.[1] ?? 0;
+  // The newest log has the highest last term, and then the most entries. The report wins a tie.
+  return [...member.report ? [member.report] : [], ...inferred]
+    .sort((one, other) => lastTerm(other) - lastTerm(one) || endOf(other) - endOf(one))[0] ?? null;
+}
 
 /**
  * The indexes to show: equally many at the end of each log, and as many as fit into `room`.
@@ -40,13 +72,13 @@ export function columnsOf(ends, room) {
  * The term of a member's entry. If the member no longer knows the term of a committed entry,
  * another member may know it, because committed entries are the same in all logs.
  * @param {number} index
- * @param {Report} own
- * @param {Report[]} all
+ * @param {Log} own
+ * @param {Log[]} all
  */
 function termAt(index, own, all) {
-  const known = (/** @type {Report} */ { log }) =>
+  const known = (/** @type {Log} */ { log }) =>
     log?.term_starts.findLast(([first]) => first <= index)?.[1];
-  const isCommitted = (/** @type {Report} */ report) => index <= report.commit_index;
+  const isCommitted = (/** @type {Log} */ other) => index <= other.commit_index;
   return known(own)
     ?? (isCommitted(own) ? all.filter(isCommitted).map(known).find(Boolean) : undefined);
 }
@@ -54,28 +86,27 @@ function termAt(index, own, all) {
 /**
  * A member's log in words.
  * @param {Member} member
+ * @param {Log | null} log
  */
-function description(member) {
-  const { report } = member;
-  if (!report) return `${nameOf(member)}: unknown`;
-  return `${nameOf(member)}: entries up to ${endOf(report)}, committed up to ${report.commit_index}`
-    + (isReachable(member) ? "" : ", by its last report");
+function description(member, log) {
+  if (!log) return `${nameOf(member)}: unknown`;
+  if (!isReachable(member)) return `${nameOf(member)}: last seen with entries up to ${endOf(log)}`;
+  return `${nameOf(member)}: entries up to ${endOf(log)}, committed up to ${log.commit_index}`;
 }
 
 /**
  * @param {Member} member
- * @param {Report[]} all the reports of all members
+ * @param {{own: Log | null, all: Log[]}} known the member's log, and those of all members
  * @param {Column[]} columns
  * @param {{y: number, step: number}} box the row's top, and the width of a column
  */
-function row(member, all, columns, { y, step }) {
-  const { report } = member;
-  if (!report) return h("text.tick.start", { y: y + 17.5 }, "no report yet");
+function row(member, { own, all }, columns, { y, step }) {
+  if (!own) return h("text.tick.start", { y: y + 17.5 }, "no report yet");
   const entries = columns.map((index, at) => {
     const [x, middle] = [at * step, (at + 0.5) * step - 2];
-    if ((index ?? (columns[at - 1] ?? 0) + 1) > endOf(report)) return null;
+    if ((index ?? (columns[at - 1] ?? 0) + 1) > endOf(own)) return null;
     if (index === null) return h("text.tick", { x: middle, y: y + 15 }, "…");
-    const [term, isCommitted] = [termAt(index, report, all), index <= report.commit_index];
+    const [term, isCommitted] = [termAt(index, own, all), index <= own.commit_index];
     const colour = term === undefined ? "" : `colour${term % COLOURS}`;
     const label = String(term ?? "");
     const origin = term ? `term ${grouped(term)}` : "in a snapshot";
@@ -84,7 +115,7 @@ function row(member, all, columns, { y, step }) {
       h("rect", { x, y, width: step - 4, height: BOX, rx: 4 }),
       label.length * DIGIT < step && h("text", { x: middle, y: y + 17.5 }, label));
   });
-  const committed = columns.indexOf(report.commit_index);
+  const committed = own.isInferred ? -1 : columns.indexOf(own.commit_index);
   const x = (committed + 1) * step - 2;
   return h("g.log", { class: !isReachable(member) && "away" }, h("g", {}, entries),
     committed >= 0 && h("line.commit", { x1: x, x2: x, y1: y - 3, y2: y + BOX + 3 }));
@@ -110,17 +141,21 @@ function indexLabels(columns, step) {
 
 /**
  * @param {Cluster} cluster
+ * @param {Election[]} elections
  * @param {number} boxWidth in pixels, to choose how many entries fit
  */
-export function logs({ members }, boxWidth) {
+export function logs({ members }, elections, boxWidth) {
   const width = boxWidth - NAMES;
   const reports = members.flatMap(({ report }) => report ?? []);
+  const known = members.map((member) => logOf(member, reports, elections));
+  const all = known.flatMap((log) => log ?? []);
   const room = Math.min(Math.max(Math.floor(width / COLUMN_MIN), COLUMNS_MIN), COLUMNS_MAX);
-  const columns = columnsOf(reports.map(endOf), room);
+  const columns = columnsOf(all.map(endOf), room);
   const step = Math.min(width / Math.max(columns.length, room), COLUMN_MAX);
-  const names = members.map((member) => h("li",
-    { title: description(member), class: !isReachable(member) && "faint" }, nameOf(member)));
-  const label = members.map(description).join(". ");
+  const descriptions = members.map((member, at) => description(member, known[at]));
+  const names = members.map((member, at) => h("li",
+    { title: descriptions[at], class: !isReachable(member) && "faint" }, nameOf(member)));
+  const label = descriptions.join(". ");
   return h("section.card", { id: "logs" },
     h("header", {}, h("h2", {}, "Replicated log"),
       h("ul.legend", {}, h("li.committed", {}, "committed"),
@@ -130,8 +165,9 @@ export function logs({ members }, boxWidth) {
       h("svg", { height: TOP + members.length * ROW - 4, role: "img", "aria-label": label },
         h("g", {}, indexLabels(columns, step)),
         h("g", {}, members.map((member, at) =>
-          row(member, reports, columns, { y: TOP + at * ROW, step }))))),
+          row(member, { own: known[at], all }, columns, { y: TOP + at * ROW, step }))))),
     h("p.faint.small", {}, "Each box is an entry, with the term of the leader that created it. An "
       + "entry is committed once a majority holds it."
-      + (members.every(isReachable) ? "" : " A pale row is that member's last report.")));
+      + (members.every(isReachable) ? ""
+        : " A pale row has the entries that a silent member is known to have held.")));
 }

@@ -178,7 +178,7 @@ export function clusterView(cluster) {
     h("section.cards", { "aria-label": "Members" },
       cluster.members.map((member) => card(cluster, member))),
     archiveLine(cluster),
-    logs(cluster, width),
+    logs(cluster, history.elections, width),
     h("section.card", { id: "timeline" },
       h("header", {}, h("h2", {}, "Leadership"), legend(),
         choice("Time span", names, spanName, (name) => { spanName = name; redraw(); })),
