@@ -125,15 +125,27 @@ const ANY_TLS: &str = "only for ports with https";
 const TRACING: &str = "only with `--enable-distributed-tracing`";
 
 pub(super) static TABLE: &[Row] = &[
-    derived("config-file=", &[], "read instead of all flags and `ETCD_*` variables"),
-    derived("name=", &["RAFT_NODE_NAME", "RAFT_NODE_ID"], "the id is `auto`"),
+    derived(
+        "config-file=",
+        &[],
+        "the member reads this file, and ignores all other flags and `ETCD_*` variables",
+    ),
+    derived("name=", &["RAFT_NODE_NAME", "RAFT_NODE_ID"], "`RAFT_NODE_ID` is set to `auto`"),
     derived(
         "data-dir=",
         &["RAFT_ETCD_DATA_DIR", "RAFT_DATA_DIR"],
         "the member's own files are in its subdirectory `raft-node`",
     ),
-    derived("wal-dir=", &["RAFT_ETCD_WAL_DIR"], "only read; the new log is in the data directory"),
-    derived("initial-cluster=", &["RAFT_PEERS"], "the first URL of each name"),
+    derived(
+        "wal-dir=",
+        &["RAFT_ETCD_WAL_DIR"],
+        "the import reads etcd's log from there; raft-node keeps its own in the data directory",
+    ),
+    derived(
+        "initial-cluster=",
+        &["RAFT_PEERS"],
+        "if a member has several URLs, only the first is used",
+    ),
     derived(
         "initial-cluster-state=",
         &["RAFT_JOIN", "RAFT_BOOTSTRAP"],
@@ -143,17 +155,17 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "initial-advertise-peer-urls=",
         &["RAFT_PEER_ADVERTISE"],
-        "the first URL, unless `--initial-cluster` has another for this member",
+        "the first URL is used, unless `--initial-cluster` lists another one for this member",
     ),
     derived(
         "listen-peer-urls=",
         &["RAFT_PEER_LISTEN"],
-        "only the URLs with the scheme that the other members connect with; the rest get a warning",
+        "the member listens only on URLs with the scheme of its peers, and warns about the others",
     ),
     derived(
         "listen-client-urls= listen-client-http-urls=",
         &["RAFT_CLIENT_LISTEN"],
-        "each URL serves both gRPC and HTTP, also a Unix socket",
+        "each URL serves both gRPC and HTTP, and may be a Unix socket",
     ),
     derived("advertise-client-urls=", &["RAFT_CLIENT_ADVERTISE"], ""),
     derived("listen-metrics-urls=", &["RAFT_METRICS_LISTEN"], ""),
@@ -166,7 +178,8 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "election-timeout=",
         &["RAFT_ELECTION_TIMEOUT_MIN_MS", "RAFT_ELECTION_TIMEOUT_MAX_MS"],
-        "the value is the minimum; the maximum adds a third, and at least a heartbeat interval",
+        "the flag sets the minimum; the maximum is higher by a third, or by one heartbeat interval \
+         if that is more",
     ),
     number("quota-backend-bytes=", "RAFT_QUOTA_BYTES", 1 << 20, 1 << 40),
     number("max-request-bytes=", "RAFT_MAX_REQUEST_BYTES", 1 << 10, 16 << 20),
@@ -176,7 +189,8 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "auto-compaction-retention=",
         &["RAFT_AUTO_COMPACTION_RETENTION"],
-        "in the mode `revision`, give a plain number: as in etcd, `1s` keeps a billion revisions",
+        "in the mode `revision`, give a number without a unit. As in etcd, `1s` would keep a \
+         billion revisions",
     ),
     duration(
         "watch-progress-notify-interval=",
@@ -204,20 +218,21 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "peer-cert-file=",
         &["RAFT_PEER_TLS_CERT_FILE", "RAFT_PEER_TLS_IDENTITY"],
-        "only if the peer URL is https; the identity is `host`",
+        "only if the peer URL is https. `RAFT_PEER_TLS_IDENTITY` is set to `host`",
     ),
     derived("peer-key-file=", &["RAFT_PEER_TLS_KEY_FILE"], PEER_TLS),
     derived(
         "peer-client-cert-file=",
         &["RAFT_PEER_TLS_CLIENT_CERT_FILE", "RAFT_PEER_TLS_CALLER_NAMES"],
-        "only if the peer URL is https, with `--peer-cert-file`; the names are `optional`",
+        "only if the peer URL is https, with `--peer-cert-file`. `RAFT_PEER_TLS_CALLER_NAMES` is \
+         set to `optional`",
     ),
     derived("peer-client-key-file=", &["RAFT_PEER_TLS_CLIENT_KEY_FILE"], PEER_TLS),
     derived(
         "peer-skip-client-san-verification",
         &["RAFT_PEER_TLS_CALLER_NAMES"],
-        "only with `--peer-client-cert-file`: the names are `ignored`. A source address is never \
-         checked",
+        "with `--peer-client-cert-file`, the variable is set to `ignored`. A member never checks a \
+         caller's source address",
     ),
     derived("peer-trusted-ca-file= peer-client-cert-auth", &["RAFT_PEER_TLS_CA_FILE"], PEER_TLS),
     derived("peer-crl-file=", &["RAFT_PEER_TLS_CRL_FILE"], PEER_TLS),
@@ -231,13 +246,17 @@ pub(super) static TABLE: &[Row] = &[
     derived("cipher-suites=", &["RAFT_TLS_CIPHER_SUITES", "RAFT_PEER_TLS_CIPHER_SUITES"], ANY_TLS),
     derived("tls-min-version=", &["RAFT_TLS_MIN_VERSION", "RAFT_PEER_TLS_MIN_VERSION"], ANY_TLS),
     derived("tls-max-version=", &["RAFT_TLS_MAX_VERSION", "RAFT_PEER_TLS_MAX_VERSION"], ANY_TLS),
-    derived("cors=", &["RAFT_ALLOWED_ORIGINS", "RAFT_ALLOWED_HOSTS"], "by default, no origin"),
+    derived(
+        "cors=",
+        &["RAFT_ALLOWED_ORIGINS", "RAFT_ALLOWED_HOSTS"],
+        "by default, no origin is allowed",
+    ),
     derived("host-whitelist=", &["RAFT_PLAIN_HTTP_HOSTS", "RAFT_ALLOWED_HOSTS"], ""),
     derived("enable-grpc-gateway", &["RAFT_GATEWAY"], ""),
-    derived("auth-token=", &["RAFT_AUTH_TOKEN"], "an empty value is `none`"),
+    derived("auth-token=", &["RAFT_AUTH_TOKEN"], "an empty value becomes `none`"),
     derived("auth-token-ttl=", &["RAFT_AUTH_TOKEN_TTL_MS"], "at most 365 days"),
     derived("bcrypt-cost=", &["RAFT_BCRYPT_COST"], "a value outside 4 to 31 selects the default"),
-    derived("log-level= debug", &["RAFT_LOG"], "`panic` and `fatal` are `error`"),
+    derived("log-level= debug", &["RAFT_LOG"], "`panic` and `fatal` become `error`"),
     derived(
         "log-format= logger=",
         &["RAFT_LOG_FORMAT"],
@@ -246,7 +265,7 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "log-outputs= log-output=",
         &["RAFT_LOG_OUTPUTS"],
-        "`default` and `systemd/journal` are `stderr`",
+        "`default` and `systemd/journal` become `stderr`",
     ),
     duration("warning-unary-request-duration=", "RAFT_SLOW_REQUEST_MS", 1, HOUR_MS),
     derived(
@@ -259,8 +278,8 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "discovery= discovery-srv= discovery-endpoints=",
         &[],
-        "refused without data: list the members in `--initial-cluster`. With data it has no \
-         effect, as in etcd",
+        "refused if the member has no data: list the members in `--initial-cluster` instead. If \
+         the member has data, the flag has no effect, as in etcd",
     ),
     refused("proxy=", "there is no proxy mode, and no v2 API"),
     ignored(
