@@ -23,6 +23,19 @@ pub fn assert_section(path: &str, heading: &str, text: &str) {
     assert_current(path, &format!("{before}\n{heading}\n{text}"));
 }
 
+/// Asserts that the page at `path` has these `rows` in its table with these `heads`.
+pub fn assert_table(path: &str, heads: &[&str], rows: impl Iterator<Item = Vec<String>>) {
+    let page = fs::read_to_string(path).expect("the page can be read");
+    let head = format!("\n| {} |\n|{}\n", heads.join(" | "), "---|".repeat(heads.len()));
+    let (before, rest) = page.split_once(&head).expect("the page has the table's head");
+    let after: String = rest.split_inclusive('\n').skip_while(|it| it.starts_with('|')).collect();
+    let lines = rows.map(|cells| {
+        let cells: Vec<_> = cells.iter().map(|cell| cell.replace('|', r"\|")).collect();
+        format!("| {} |\n", cells.join(" | "))
+    });
+    assert_current(path, &format!("{before}{head}{}{after}", lines.collect::<String>()));
+}
+
 fn assert_current(path: &str, text: &str) {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|value| value == "1") {
         fs::write(path, text).expect("the file can be written");

@@ -14,6 +14,8 @@ mod faults;
 mod history;
 mod instances;
 mod plan;
+#[cfg(test)]
+mod reference;
 mod report;
 mod run;
 mod workload;

@@ -54,40 +54,73 @@ impl Finding {
     }
 }
 
+/// The variants' doc comments are the table of findings in the manual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Rule {
+    /// A client's calls did not succeed for longer than the recovery timeout
     Stalled,
+    /// A client's calls never succeeded again after a fault
     NeverRecovered,
+    /// A watch broke, and the client did not replace it
     WatchAbandoned,
+    /// A client resumed a watch from too high a revision, and missed events
     EventsSkipped,
+    /// A client resumed a watch from too low a revision, and got events twice (only a warning)
     EventsRepeated,
+    /// A watch stayed with a member that was cut off or dead
     WatchStranded,
+    /// A lease expired, because its keep-alives waited at a faulty member
     LeaseLost,
+    /// A client sent no more keep-alives after a fault
     KeepAliveStopped,
+    /// A key vanished with its lease, and the client never put it again
     RegistrationLost,
+    /// A client kept writing after it had lost its lock
     DeposedHolder,
+    /// A client's retry applied an unconditional put twice
     WriteRepeated,
+    /// A serializable read returned an older state than an earlier read (only a warning)
     ReadWentBack,
+    /// A client's regular writes, or its regular acquisitions of a lock, stopped at a fault
     WorkStopped,
+    /// A client retried without a pause (only a warning)
     RetryStorm,
+    /// Each fault left a client with another watch of the same keys
     WatchesPiledUp,
+    /// A key vanished with its lease, and the client put it again without a lease
     RegistrationUnleased,
+    /// A client waited for a lock behind a key of its own
     SelfDeadlock,
+    /// A client held a lock, and never sent a keep-alive for its lease (only a warning)
     LeaseNotRenewed,
+    /// A leader got SIGTERM and kept its lease, so its successor had to wait (only a warning)
     LeaseNotReleased,
+    /// A fault of one member deposed a leader whose lease was still valid (only a warning)
     NeedlessFailover,
     // The rules from here on rest on the probes alone.
+    /// The application was down for too long, or one instance never worked again
     NotReady,
+    /// Two instances led at the same time
     TwoLeaders,
+    /// No instance took over from a lost leader
     NoLeader,
+    /// An acknowledged number was gone after the recovery, even if it came back later
     WriteLost,
+    /// A read listed a number twice
     WriteDoubled,
+    /// A takeover took longer than your limit, or than a pass allows
     SlowTakeover,
+    /// The application was down for longer than your limit
     LongDowntime,
+    /// Instances that take writes still listed different numbers after the recovery
     InstancesDiffer,
+    /// An instance that leads or takes writes lacked an acknowledged number for too long
     StaleRead,
+    /// An unacknowledged number appeared in a read, and was gone later (only a warning)
     WriteVanished,
+    /// An instance that leads or takes writes failed all reads for too long (only a warning)
     ReadFailed,
+    /// A leader kept its role through a fault that was meant to depose it (only a warning)
     LeaderStayed,
 }
 
@@ -263,7 +296,7 @@ impl Rule {
             | Self::StaleRead
             | Self::WriteVanished
             | Self::ReadFailed
-            | Self::LeaderStayed => "lab.md#findings",
+            | Self::LeaderStayed => "lab-reference.md#findings",
             Self::NeverRecovered
             | Self::WriteRepeated
             | Self::WriteDoubled

@@ -42,27 +42,28 @@ pub struct ClientPorts {
 
 #[derive(Args)]
 pub struct ClusterArgs {
-    /// The number of members
+    /// The number of voting members in the lab's cluster
     #[arg(long, default_value = "3")]
     #[arg(value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|n| n.parse::<usize>()))]
     members: usize,
-    /// Further members that serve clients, and never vote
+    /// The number of further members, which serve clients and never vote
     #[arg(long, default_value_t = 0, value_name = "N", conflicts_with = "etcd")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=4))]
     replicas: u8,
-    /// Demand TLS of clients, with a CA and certificates that the lab makes
+    /// Require clients to use TLS; the lab makes the CA and the certificates
     #[arg(long)]
     tls: bool,
-    /// Demand a login of clients, as a user that the lab creates
+    /// Require clients to log in, as a user that the lab creates
     #[arg(long)]
     login: bool,
-    /// Which ports to use [default: the usual ones if they are free; for a command, free ones]
+    /// Whether the lab uses its usual ports, or any free ones [default: the usual ports, unless
+    /// they are taken or the lab starts the application itself]
     #[arg(long, value_enum)]
     ports: Option<Ports>,
     /// The address to listen on; whoever reaches it can cause faults
     #[arg(long, default_value = "127.0.0.1", value_name = "IP")]
     listen: IpAddr,
-    /// The host under which clients reach the lab [default: the listen address, or loopback]
+    /// The host name under which clients reach the lab [default: the listen address, or loopback]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
     /// The members' binary [default: raft-node beside this program]
@@ -71,7 +72,7 @@ pub struct ClusterArgs {
     /// Run this binary of etcd as the members
     #[arg(long, value_name = "FILE", conflicts_with = "binary", value_parser = local_path())]
     etcd: Option<PathBuf>,
-    /// A variable for all members
+    /// Set this environment variable for all members
     #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
     variables: Vec<(String, String)>,
 }

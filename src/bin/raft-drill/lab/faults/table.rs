@@ -5,7 +5,8 @@ use crate::shared::cluster::control::Fault as Harm;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// A kind of fault. The variants' doc comments are shown in `--help` and on the lab's web page.
+/// A kind of fault. The variants' doc comments are shown in `--help`, on the lab's web page, and in
+/// the manual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -17,17 +18,17 @@ pub enum Kind {
     Freeze,
     /// The member crashes, and starts again with an empty disk
     LoseDisk,
-    /// The member transfers leadership, or gets it if a follower
+    /// The member hands its leadership over, or takes the leadership if it is a follower
     #[value(name = "hand-over")]
     #[serde(rename = "hand-over")]
     TransferLeadership,
-    /// All members crash, and start again after a long time
+    /// All members crash, and start again after 25 s
     Outage,
     /// The member is cut off from the others; clients still reach it
     Partition,
     /// The member can send to the others, but not receive
     OneWay,
-    /// The cluster splits, and only the next member reaches both sides
+    /// The cluster splits into two halves, and only one member still reaches both
     Bridge,
     /// Messages between the member and the others are late
     PeerDelay,
@@ -39,21 +40,21 @@ pub enum Kind {
     ClientDelay,
     /// Clients' connections stay open, and carry nothing
     Silent,
-    /// Each write is committed, and its first reply is lost
+    /// Each write is committed, but the reply to its first attempt is lost
     LoseReply,
     /// Watches are disconnected, and the store is compacted meanwhile
     Compact,
     /// Keep-alives are withheld until their leases end
     WithholdKeepAlives,
-    /// The application's tokens become invalid, and its connections stay
+    /// The application's tokens become invalid, and its connections stay open
     ExpireTokens,
     /// The application's tokens become invalid, and its connections are reset
     ForgetTokens,
     /// One instance of the application crashes, and starts again after the takeover
     KillInstance,
-    /// One instance of the application hangs beyond its lease
+    /// One instance of the application hangs, with its connections open, until the takeover
     FreezeInstance,
-    /// One instance of the application reaches no member, and keeps running
+    /// One instance of the application keeps running, but reaches no member of the cluster
     CutOff,
     /// One instance of the application starts again while all members are down
     ColdStart,
@@ -61,9 +62,9 @@ pub enum Kind {
     LoseRequest,
     /// One instance of the application gets SIGTERM, and starts again after the takeover
     StopInstance,
-    /// The key of one instance's lock or election is deleted, while its lease lives
+    /// The key of one instance's lock or election is deleted, although its lease is still valid
     DeleteKey,
-    /// One container of the application reaches nothing, while the probes still reach it
+    /// One container loses its network, but still gets the lab's probes
     Isolate,
     /// One container reaches no other instance, while proxies and clients still reach it
     PartitionInstance,
@@ -71,9 +72,9 @@ pub enum Kind {
     CutLink,
     /// One container crashes, and its volumes lose all that it has not synced
     PowerCut,
-    /// The writes of one container to its volumes hang, while its network works
+    /// Each write of one container to its volumes hangs, while its network still works
     HangDisk,
-    /// One container crashes, and starts again with empty volumes
+    /// One container crashes, and starts again with its volumes as they were at its first start
     WipeInstance,
     /// The leader is lost for a reason outside the lab, such as `docker stop`.
     #[value(skip)]

@@ -14,48 +14,48 @@ const RATES: RangeInclusive<f64> = 1.0..=10_000.0;
 #[derive(Args)]
 #[command(group = ArgGroup::new("writes").args(["write", "writer"]))]
 pub struct ApplicationArgs {
-    #[arg(help = "The number of instances, each of which has its own number in LAB_INSTANCE")]
+    #[arg(help = "How many instances to run; each gets its own number in $LAB_INSTANCE")]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=InstanceId::MAX as u64))]
     pub instances: Option<usize>,
     /// A shell command that succeeds, or a URL that answers with 2xx, when an instance works
     #[arg(long, value_name = "COMMAND|URL")]
     pub ready: Option<Probe>,
-    #[arg(
-        help = "A shell command that succeeds, or a URL that answers with 2xx, when an instance \
-                  acts as the leader; both may name $LAB_INSTANCE"
-    )]
+    /// A shell command that succeeds, or a URL that answers with 2xx, when an instance acts as the
+    /// leader
     #[arg(long, value_name = "COMMAND|URL")]
     pub leads: Option<Probe>,
     #[arg(
-        help = "A shell command, or a URL for POST, that stores $LAB_NUMBER through an instance; \
-                success is an acknowledgement"
+        help = "A shell command, or a URL for POST, that stores $LAB_NUMBER through an instance. \
+                If it succeeds, the write counts as acknowledged"
     )]
     #[arg(long, value_name = "COMMAND|URL")]
     write: Option<Probe>,
-    /// In place of --write: a shell command that stays, reads numbers on its input, and prints each
-    /// acknowledged number on a line
+    /// In place of --write: a program that keeps running, reads numbers from its input, and prints
+    /// each number once it is stored
     #[arg(long, value_name = "COMMAND", value_parser = Probe::writer)]
     writer: Option<Probe>,
-    /// The writes a second for each instance, from 1 to 10000 [default: 10]
+    /// How many writes a second each instance gets, from 1 to 10000 [default: 10]
     #[arg(long, value_name = "N", value_parser = rate, requires = "writes")]
     pub write_rate: Option<f64>,
     /// A shell command or a URL that prints all stored numbers, separated by white space or
     /// commas, or as a JSON array
     #[arg(long, value_name = "COMMAND|URL", requires = "writes")]
     pub read: Option<Probe>,
-    /// How long a client may take to recover; the long faults last 5 s more
+    /// How long an instance or a client may take to recover after a fault
     #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     recovery_timeout_s: u64,
-    /// Fail the run if a successor takes longer to replace a leader that a fault has hit
+    /// Fail the run if another instance needs longer than this to replace a lost leader
     #[arg(long = "max-takeover-s", value_name = "SECONDS", value_parser = milliseconds)]
     takeover_max: Option<Ms>,
-    /// Fail the run if the application is down for longer while the cluster is available
+    /// Fail the run if the application is down for longer than this. An outage of the lab's cluster
+    /// does not count
     #[arg(long = "max-downtime-s", value_name = "SECONDS", value_parser = milliseconds)]
     downtime_max: Option<Ms>,
     /// Fail the run if an instance that leads or takes writes lacks an acknowledged number for
-    /// longer; with 0, any stale read fails [default: the recovery timeout, between the faults]
+    /// longer than this; with 0, any stale read fails [default: the recovery timeout, which does
+    /// not run during a fault]
     #[arg(long = "max-staleness-s", value_name = "SECONDS", value_parser = milliseconds)]
     #[arg(requires = "read")]
     pub staleness_max: Option<Ms>,
@@ -66,8 +66,9 @@ pub struct ApplicationArgs {
     /// Let warnings fail the run
     #[arg(long)]
     strict: bool,
-    /// Findings that never fail the run, because the application intends that behaviour
+    /// Findings that do not fail the run, because your application intends that behaviour
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
+    #[arg(hide_possible_values = true)]
     tolerate: Vec<Rule>,
 }
 

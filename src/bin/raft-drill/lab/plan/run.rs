@@ -17,37 +17,36 @@ pub struct RunArgs {
     options: Option<PathBuf>,
     #[command(flatten)]
     pub compose: ComposeArgs,
-    /// usual, quick, all, disasters, members, network, clients, protocol, instances, disks, or
-    /// FAULT with an optional :TARGET and :DURATION, as in kill:node1:30s or power-cut:all; or
-    /// several, with commas. A fault that ends in :after-5s begins 5 s after the start of the one
-    /// before it. With none, you or the command cause the faults
+    /// The faults to play, separated by commas. Name a set (usual, quick, all, disasters), a group
+    /// (members, network, clients, protocol, instances, disks), or a single fault with an optional
+    /// target and duration, as in kill:node1:30s. With none, the lab causes no fault by itself
     #[arg(long, default_value = "usual", value_name = "NAME")]
     pub scenario: Scenario,
-    /// Play random, overlapping faults of the scenario for this long, or until one fails the run;
-    /// 0 plays the scenario once
+    /// Play random, overlapping faults of the scenario for this long, or until the run fails. With
+    /// 0, the lab plays the scenario once
     #[arg(long, default_value_t = 0, value_name = "SECONDS", requires = "application")]
     #[arg(value_parser = clap::value_parser!(u64).range(..=DURATION_S_MAX))]
     pub duration_s: u64,
-    /// Decides the order, the targets and the durations of the faults
+    /// The random seed that decides the order, the targets and the durations of the faults
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub seed: u64,
     /// A shell command that must succeed after the faults, while the application still runs
     #[arg(long, value_name = "COMMAND")]
     pub verify: Option<String>,
-    /// Keep changing the keys that the application watches
+    /// Keep rewriting the keys that the application watches, so that a broken watch misses events
     #[arg(long)]
     pub change_watched: bool,
     /// Start the application again if it fails, as Kubernetes does
     #[arg(long)]
     pub restart: bool,
-    /// After a failure, find the fewest faults that repeat each finding, by further runs
+    /// After a failure, run again to find the fewest faults that reproduce each finding
     #[arg(long, requires = "application")]
     pub reduce: bool,
     /// Where report.html, junit.xml, verdict.json, history.json and the logs are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
     #[arg(value_parser = local_path())]
     pub report: PathBuf,
-    /// The address of the manual, to which the findings then link
+    /// The web address of the folder with the manual, so that findings in the report can link to it
     #[arg(long, value_name = "URL")]
     pub manual: Option<String>,
     /// The application, with its arguments. Without a command, the lab waits for clients at the

@@ -308,7 +308,8 @@ impl<'r> Report<'r> {
     }
 
     fn link(&self, rule: Rule) -> Option<String> {
-        let page = if self.history.stands_alone() { "lab.md#findings" } else { rule.page() };
+        let page =
+            if self.history.stands_alone() { "lab-reference.md#findings" } else { rule.page() };
         self.manual.map(|manual| format!("{}/{page}", manual.trim_end_matches('/')))
     }
 

@@ -64,21 +64,21 @@ pub struct ComposeArgs {
     #[arg(long = "etcd-service", value_name = "NAME,…", value_delimiter = ',')]
     #[arg(requires = "compose")]
     etcd_services: Vec<String>,
-    /// With --compose: the service or the image in which the commands run, with an instance's host
-    /// name in LAB_HOST [default: the instance's own container]
+    /// With --compose: the service or the image in which the probes' commands run. They find the
+    /// instance to ask in $LAB_HOST [default: the instance's own container]
     #[arg(long, value_name = "SERVICE|IMAGE", requires = "compose")]
     #[expect(clippy::doc_markdown, reason = "the help is no Markdown")]
     client: Option<String>,
-    /// With --compose: let the containers write to this host's folders instead of copies, and use
-    /// its sockets, its devices and external volumes
+    /// With --compose: give the containers your real folders instead of copies, and allow sockets,
+    /// devices and external volumes
     #[arg(long, requires = "compose")]
     allow_mounts: bool,
     /// With --compose: open the copy's networks, so that the containers reach this host, the
     /// internet and your real systems
     #[arg(long, requires = "compose")]
     allow_network: bool,
-    /// With --compose: folders in the instances' containers that the faults of disks hit too,
-    /// although they are no volumes
+    /// With --compose: folders in the containers that hold data outside a volume, so that the
+    /// faults of disks hit them too
     #[arg(
         long = "data-folder",
         value_name = "PATH,…",
@@ -87,8 +87,8 @@ pub struct ComposeArgs {
     )]
     #[arg(value_parser = data_folder)]
     data_folders: Vec<String>,
-    /// With --compose: the size of each volume that the faults of disks hit; it takes space only as
-    /// it fills
+    /// With --compose: the size of each disk that the lab makes for the faults of disks. A disk
+    /// takes space only as it fills
     #[arg(long, value_name = "MIB", default_value_t = 4096, requires = "compose")]
     #[arg(value_parser = clap::value_parser!(u64).range(64..=1 << 20))]
     disk_mib: u64,
