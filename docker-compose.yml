@@ -194,7 +194,7 @@ services:
     volumes: ["replica:/data"]
 
   # `docker compose --profile lab up lab`: a whole cluster in one container, with faults on demand
-  # (docs/lab.md). It takes the client ports of the members above, so stop those first.
+  # (docs/lab-etcd.md). It takes the client ports of the members above, so stop those first.
   lab:
     <<: *node
     profiles: [lab]

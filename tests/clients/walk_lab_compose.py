@@ -41,9 +41,9 @@ def copy_of_election(folder, override=None):
         (folder / "more.yml").write_text(textwrap.dedent(override))
 
 
-def readme(folder):
+def careless_service(folder):
     (folder / "examples").symlink_to(ROOT / "examples")
-    [command] = block("README.md", "lab run")
+    [command] = block("docs/lab-etcd.md", "--compose")
     output = run(command, folder, 1)
     assert "The lab's cluster replaces etcd:2379." in output, output
     assert "FAILED two-leaders: app-1 and app-2, at fault 2" in output, output
@@ -441,7 +441,8 @@ def bad_input(folder):
 for alone in [bad_input, interruptions, busy_health_check, own_members, patroni, docker_alone]:
     in_own_folder(alone)
 with ThreadPoolExecutor(3) as pool:
-    walks = [careful_service, readme, exiting_service, lost_container, redis, beside_the_original]
+    walks = [careful_service, careless_service, exiting_service, lost_container, redis]
+    walks += [beside_the_original]
     walks += [refused_freezer, closed_networks, failed_start, mounted_socket, unusual_project]
     walks += [runner_and_copies, stalled_runner, client_from_an_image, failed_init_container]
     list(pool.map(in_own_folder, [*walks, skipped_fault, secrets_and_shared_variables]))

@@ -43,7 +43,7 @@ def patroni(scratch: str) -> None:
 
 
 def compose(scratch: str) -> None:
-    command = "\n".join(block("docs/lab.md", "docker compose attach"))
+    command = "\n".join(block("docs/lab-etcd.md", "docker compose attach"))
     override = Path(scratch, "careless.yml")
     override.write_text(CARELESS)
     careless = {"COMPOSE_FILE": f"docker-compose.yml:{override}", "SCENARIO": "cut-off"}
@@ -58,7 +58,7 @@ def compose(scratch: str) -> None:
 
 
 def interactive_lab(scratch: str) -> None:
-    [command] = block("docs/lab.md", "raft-drill lab\n")
+    [command] = block("docs/lab-etcd.md", "raft-drill lab\n")
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(command.split(), cwd=scratch, **streams, text=True) as lab:
         try:
@@ -72,7 +72,7 @@ def interactive_lab(scratch: str) -> None:
 
 
 def careless_example(part: str, finding: str) -> None:
-    *installation, command = block("docs/lab.md", part)
+    *installation, command = block("docs/lab-etcd.md", part)
     with tempfile.TemporaryDirectory() as scratch:
         Path(scratch, "examples").symlink_to(ROOT / "examples")
         venv.create(f"{scratch}/venv", with_pip=bool(installation))
