@@ -13,7 +13,7 @@ const IGNORE_FILE: &str = include_str!("../../../.dockerignore");
 const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
 
 /// Runs the README's quick start twice. The second run begins with node1 stopped, and with the
-/// first run's data. Then checks that the README's teardown removes leftover settings: the member
+/// first run's data. Then checks that the tutorial's teardown removes leftover settings: the member
 /// ids in `.env`, and the compose override file.
 pub async fn twice(containers: &mut Containers) {
     containers.clear().expect("the old containers are removed");
@@ -32,8 +32,8 @@ pub async fn twice(containers: &mut Containers) {
         &overlay,
     )
     .expect("a link");
-    let teardown = README.split('`').find(|code| code.contains(" down --volumes"));
-    run(teardown.expect("the README has a teardown"), &directory);
+    let teardown = TUTORIAL.lines().find(|line| line.contains(" down --volumes"));
+    run(teardown.and_then(|line| line.strip_prefix("$ ")).expect("a teardown"), &directory);
     assert!(!overlay.is_symlink(), "the teardown leaves TLS on");
     walk(containers, &directory).await;
     containers.settled().await;
@@ -47,7 +47,11 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         let (command, shown) = step.split_once('\n').unwrap_or((step, ""));
         println!("    $ {command}");
         if command.contains(" up ") {
-            up(command, directory);
+            let printed = up(command, directory).split_whitespace().collect::<Vec<_>>().join(" ");
+            for line in shown.lines().filter(|line| *line != "…") {
+                let words = line.split_whitespace().collect::<Vec<_>>().join(" ");
+                assert!(printed.contains(&words), "{line} in {printed}");
+            }
             terms.push(containers.led(&[1, 2, 3]).await.term);
         } else if command.contains("health --cluster") {
             let reported = run(&format!("{command}; echo exit code $?"), directory);
@@ -80,9 +84,9 @@ fn copy_sources(directory: &Path) {
 
 /// Runs the README's `up` command. Its build uses the layers cached at the start of the suite, and
 /// is skipped if `NODE_IMAGE` is set.
-fn up(command: &str, directory: &Path) {
+fn up(command: &str, directory: &Path) -> String {
     let build = if built_before().is_some() { "--no-build" } else { "--build" };
-    run(&command.replace("--build", build), directory);
+    run(&format!("{} 2>&1", command.replace("--build", build)), directory)
 }
 
 fn run(command: &str, directory: &Path) -> String {
