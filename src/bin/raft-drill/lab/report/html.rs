@@ -3,7 +3,7 @@
 use super::{Report, escaped, news, plot};
 use crate::lab::check::probes::{Mark, State};
 use crate::lab::check::{Finding, Outcome, probes};
-use crate::lab::history::{Ms, Role, fault_at, member_name};
+use crate::lab::history::{History, Ms, Role, fault_at, member_name};
 use crate::shared::html::{self, PAGE, STYLE};
 use std::fmt::{self, Write as _};
 use std::ops::Range;
@@ -164,6 +164,7 @@ impl Report<'_> {
     /// its size.
     fn write_timeline(&self, out: &mut String) -> fmt::Result {
         let (history, end) = (self.history, self.history.end.max(1));
+        let span = &(timeline_start(history).min(end - 1)..end);
         let member = |at: usize| {
             (
                 member_name(at),
@@ -188,26 +189,27 @@ impl Report<'_> {
                 out,
                 "<div><span {}></span><i style=\"flex-basis:{:.2}%\"></i>\
                  <strong>{} {}</strong></div>",
-                place(&(fault.from..fault.to), end),
-                percent(fault.from, end),
+                place(&(fault.from..fault.to), span),
+                percent(fault.from, span),
                 fault.id + 1,
                 escaped(&service.unwrap_or_else(|| fault.title()))
             )?;
         }
         write!(out, "</div><div class=\"plots\"><div class=\"bands\">")?;
         for fault in &history.faults {
-            write!(out, "<span {}></span>", place(&(fault.from..fault.to), end))?;
+            write!(out, "<span {}></span>", place(&(fault.from..fault.to), span))?;
         }
         writeln!(out, "</div>")?;
-        plot::write(out, history, end)?;
+        plot::write(out, history, span)?;
         writeln!(out, "</div>")?;
-        write_lanes(out, &instances, end)?;
-        write_lanes(out, &members, end)?;
+        write_lanes(out, &instances, span)?;
+        write_lanes(out, &members, span)?;
         write!(out, "<div class=\"axis\">")?;
         let steps = [5, 10, 30, 60, 120, 300, 600, 1800].map(|seconds| seconds * 1000);
-        let step = steps.into_iter().find(|step| end / step < TICKS_MAX).unwrap_or(end);
-        for at in (0..end - end / 8).step_by(step as usize) {
-            write!(out, "<span {}>{} s</span>", place(&(at..at), end), at / 1000)?;
+        let length = end - span.start;
+        let step = steps.into_iter().find(|step| length / step < TICKS_MAX).unwrap_or(length);
+        for at in (span.start..end - length / 8).step_by(step as usize) {
+            write!(out, "<span {}>{} s</span>", place(&(at..at), span), (at - span.start) / 1000)?;
         }
         writeln!(out, "</div>")?;
         write_legend(out, "Instances", &instances)?;
@@ -216,23 +218,31 @@ impl Report<'_> {
     }
 }
 
-fn percent(at: Ms, end: Ms) -> f64 {
-    100.0 * at.min(end) as f64 / end as f64
+/// The timeline begins with the first instance or fault, because the build of a project's images
+/// may take far longer than the run.
+fn timeline_start(history: &History) -> Ms {
+    let lives = history.instances.iter().flat_map(|instance| &instance.lives);
+    let first_start = lives.map(|life| life.began).min().unwrap_or_default();
+    history.faults.iter().map(|fault| fault.from).fold(first_start, Ms::min)
 }
 
-fn place(time: &Range<Ms>, end: Ms) -> String {
-    let [left, right] = [time.start, time.end].map(|at| percent(at, end));
+fn percent(at: Ms, span: &Range<Ms>) -> f64 {
+    100.0 * (at.clamp(span.start, span.end) - span.start) as f64 / (span.end - span.start) as f64
+}
+
+fn place(time: &Range<Ms>, span: &Range<Ms>) -> String {
+    let [left, right] = [time.start, time.end].map(|at| percent(at, span));
     format!("style=\"left:{left:.2}%;width:{:.2}%\"", right - left)
 }
 
-fn write_lanes(out: &mut String, lanes: &[Lane], end: Ms) -> fmt::Result {
+fn write_lanes(out: &mut String, lanes: &[Lane], span: &Range<Ms>) -> fmt::Result {
     write!(out, "<div class=\"group\">")?;
     for (name, periods) in lanes {
         write!(out, "<div class=\"lane\"><strong>{}</strong><div>", escaped(name))?;
         for (Paint { class, label }, time) in periods {
             let title =
                 format!("{label} for {}", super::seconds(time.end.saturating_sub(time.start)));
-            let place = place(time, end);
+            let place = place(time, span);
             write!(out, "<span class=\"{class}\" {place} title=\"{title}\"><i>{label}</i></span>")?;
         }
         writeln!(out, "</div></div>")?;
@@ -259,6 +269,25 @@ fn write_legend(out: &mut String, name: &str, lanes: &[Lane]) -> fmt::Result {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lab::faults::Kind;
+    use crate::lab::history::{Fault, Instance, Life};
+
+    #[test]
+    fn timeline_leaves_out_the_time_before_the_first_instance_or_fault() {
+        let instance = |began| Instance {
+            lives: vec![Life { began, served: None, ended: None }],
+            ..Instance::default()
+        };
+        let mut history = History::default();
+        assert_eq!(timeline_start(&history), 0);
+        history.instances = vec![instance(70_000), instance(60_000)];
+        history.faults = vec![Fault::sample(Kind::Kill, None, 80_000, 90_000)];
+        assert_eq!(timeline_start(&history), 60_000);
+        history.faults[0].from = 50_000;
+        assert_eq!(timeline_start(&history), 50_000);
+        let span = 60_000..100_000;
+        assert_eq!(place(&(0..70_000), &span), "style=\"left:0.00%;width:25.00%\"");
+    }
 
     #[test]
     fn report_colours_match_the_console() {

@@ -3,6 +3,7 @@
 use crate::lab::check::thousands;
 use crate::lab::history::{History, Ms};
 use std::fmt::{self, Write as _};
+use std::ops::Range;
 
 /// A longer run has several seconds in each column.
 const COLUMNS_MAX: Ms = 600;
@@ -49,15 +50,16 @@ fn outline(heights: impl Iterator<Item = f64>, width: Ms) -> String {
     format!("M0 {HEIGHT}{}V{HEIGHT}z", steps.collect::<String>())
 }
 
-pub fn write(out: &mut String, history: &History, end: Ms) -> fmt::Result {
+pub fn write(out: &mut String, history: &History, span: &Range<Ms>) -> fmt::Result {
     if history.ledger.acknowledged(0).next().is_none() {
         return Ok(());
     }
-    let (columns, width) = columns(history, end);
+    let (columns, width) = columns(history, span.end);
     let mut plot = |name: &str, marks: &[String], areas: &[Area]| {
         write!(out, "<p class=\"caption\">{name}</p><div class=\"plot\"><ul>")?;
         marks.iter().try_for_each(|mark| write!(out, "<li>{mark}</li>"))?;
-        write!(out, "</ul><svg viewBox=\"0 0 {end} {HEIGHT}\" preserveAspectRatio=\"none\">")?;
+        let view = format!("{} 0 {} {HEIGHT}", span.start, span.end - span.start);
+        write!(out, "</ul><svg viewBox=\"{view}\" preserveAspectRatio=\"none\">")?;
         for (class, height) in areas {
             write!(
                 out,

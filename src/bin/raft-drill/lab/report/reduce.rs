@@ -109,10 +109,27 @@ fn candidates(history: &History, finding: &Finding) -> Vec<String> {
     all
 }
 
+/// The options that the user has typed, if the lab runs in the container of
+/// `deploy/lab/compose.yml`. Such a user has no `raft-drill`, and the lab cannot see the command
+/// that started its container.
+fn options_in_container(words: &[String]) -> Option<&[String]> {
+    Some(&words[words.iter().position(|word| word.starts_with("--relay-image="))? + 1..])
+}
+
+/// What the result of [`command`] is, as the subject of a sentence.
+fn subject(words: &[String]) -> &'static str {
+    if options_in_container(words).is_some() {
+        "Your command, with these options after the word `lab`,"
+    } else {
+        "This command"
+    }
+}
+
 /// Rebuilds the lab's command line from `words`, so that it plays `scenario` once, without
 /// `--reduce`.
 fn command(history: &History, words: &[String], scenario: &str) -> String {
     const DURATION: &str = "--duration-s";
+    let words = options_in_container(words).unwrap_or(words);
     let (options, application) = words.split_at(words.iter().take_while(|w| *w != "--").count());
     let is_among =
         |word: &str, names: &[&str]| names.contains(&word.split('=').next().unwrap_or(word));
@@ -167,7 +184,7 @@ pub fn suggestions(
         };
         let hint = if charge.fails { " (check with --reduce)" } else { "" };
         (
-            format!("This command probably reproduces the finding{hint}:"),
+            format!("{} probably reproduces the finding{hint}:", subject(words)),
             command(history, words, &guess),
         )
     };
@@ -206,7 +223,7 @@ pub fn search(
             }
             if runs[&run].contains(&wanted) {
                 *repeat = (
-                    format!("This command reproduced the finding{caveat}:"),
+                    format!("{} reproduced the finding{caveat}:", subject(words)),
                     command(history, words, name),
                 );
                 continue 'charges;
@@ -214,7 +231,7 @@ pub fn search(
         }
         let Some(first) = all.first() else { continue };
         let sentence = format!(
-            "None of {} further runs reproduced this finding. The first command tried was:",
+            "None of {} further runs reproduced this finding. The first of them was:",
             all.len()
         );
         *repeat = (sentence, command(history, words, first));
@@ -297,6 +314,7 @@ mod tests {
         for (given, kept) in [
             ("run --duration-s 600", "run"),
             ("run --duration-s=600 --options a", "run --options a --duration-s 0"),
+            ("raft-drill lab run --relay-image=lab --compose a", "--compose a"),
         ] {
             let words: Vec<_> = given.split(' ').map(str::to_owned).collect();
             assert_eq!(command(&history, &words, "kill"), format!("{kept} --scenario kill"));

@@ -111,7 +111,10 @@ fn of_harms(history: &History, rule: Rule, harms: &[Harm], summary: String) -> O
             _ if rule != Rule::WriteLost => String::new(),
             0 => " They were never listed.".to_owned(),
             all if all == group.len() => " They were listed, and vanished.".to_owned(),
-            some => format!(" {} were listed and vanished, the others never.", thousands(some)),
+            some => format!(
+                " {} were listed, and vanished. The rest were never listed.",
+                thousands(some)
+            ),
         };
         format!(
             "{}: {}, {} {} ({}).{fate}",
