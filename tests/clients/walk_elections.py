@@ -20,7 +20,6 @@ from typing import NamedTuple
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples/lab/election"
 FINDINGS = {"two-leaders", "write-lost", "write-doubled", "lease-not-released"}
-INCONCLUSIVE = 75
 
 
 class Run(NamedTuple):
@@ -39,7 +38,7 @@ at_once = int(sys.argv[4]) if len(sys.argv) > 4 else 6
 port_prefixes = itertools.count(1900)
 
 
-def is_right(run: Run, may_repeat: bool = True) -> bool:
+def is_right(run: Run) -> bool:
     name, language = run.example.split(".")
     program = [Path(go_folder, name)] if language == "go" else [sys.executable, EXAMPLES / run.example]
     prefix, began = next(port_prefixes), time.monotonic()
@@ -57,10 +56,6 @@ def is_right(run: Run, may_repeat: bool = True) -> bool:
         passes = done.returncode == 0 and "Passed: 4 failovers" in done.stdout
     options = " ".join(option.replace(f"={etcd}", "") for option in run.options)
     title = f"{run.example} {options}, seed {run.seed}"
-    # A busy host makes a run inconclusive. A false alarm has no such excuse.
-    if done.returncode == INCONCLUSIVE and may_repeat:
-        print(f"{title} is repeated after:\n{done.stdout}", flush=True)
-        return is_right(run, may_repeat=False)
     conclusion = done.stdout.splitlines()[-1] if passes else f"WRONG\n{done.stderr}{done.stdout}"
     print(f"{title}, {time.monotonic() - began:.0f} s: {conclusion}", flush=True)
     return passes

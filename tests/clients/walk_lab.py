@@ -38,7 +38,6 @@ MISTAKES = {
     "registration-unleased": "cache",
     "lease-not-renewed": "backups",
 }
-INCONCLUSIVE = 75
 SECURED = " --tls --login"
 # Runs its arguments twice, and fails as soon as one instance ends.
 TWICE = ["bash", "-c", '"$@" & "$@" & wait -n; exit 1', "twice"]
@@ -52,7 +51,7 @@ at_once = int(sys.argv[5]) if len(sys.argv) > 5 else 6
 SYSTEMS = {"raft-node": f"--binary={binary}", "etcd": f"--etcd={etcd}"}
 
 
-def passes(example: str, system: str, options: str, seed: int, may_repeat: bool = True) -> bool:
+def passes(example: str, system: str, options: str, seed: int) -> bool:
     program = [careful_go] if example == "careful.go" else [sys.executable, EXAMPLES / example]
     is_careless = example == "careless.py"
     instances = [] if is_careless else TWICE
@@ -70,10 +69,6 @@ def passes(example: str, system: str, options: str, seed: int, may_repeat: bool 
     else:
         is_right = run.returncode == 0 and len(cases) > len(MISTAKES)
     title = f"{example} on {system}{options}, seed {seed}"
-    # A busy host makes the lab miss mistakes, or give no verdict. A false alarm has no such excuse.
-    if not is_right and may_repeat and (is_careless or run.returncode == INCONCLUSIVE):
-        print(f"{title} is repeated after:\n{run.stdout}", flush=True)
-        return passes(example, system, options, seed, may_repeat=False)
     conclusion = run.stdout.splitlines()[-1] if is_right else f"WRONG\n{run.stderr}{run.stdout}"
     print(f"{title}, {time.monotonic() - began:.0f} s: {conclusion}", flush=True)
     return is_right

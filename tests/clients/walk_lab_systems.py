@@ -56,7 +56,7 @@ def in_words(verdict):
     return {"passed": "passes", "failed": "fails", "void": "inconclusive"}[verdict["outcome"]]
 
 
-def agrees(row, seed, reports, may_repeat=True):
+def agrees(row, seed, reports):
     """Types the row's command in a folder of its own, and prints the figures for the page."""
     folder = Path(tempfile.mkdtemp(prefix=f"{row.name.replace(':', '-')}-{seed}-", dir=reports))
     (folder / "examples").symlink_to(ROOT / "examples")
@@ -75,9 +75,6 @@ def agrees(row, seed, reports, may_repeat=True):
             f"longest pause {pause_ms / 1000:.1f} s"
         )
     print(f"{row.name}, seed {seed}: {found}{figures}", flush=True)
-    # A busy host or a start that hangs makes a run inconclusive, which contradicts no verdict.
-    if found == "inconclusive" and may_repeat:
-        return agrees(row, seed, reports, may_repeat=False)
     if found not in row.verdicts:
         print(f"{log.read_text()}\nerror: the page says {row.verdicts}; see {folder}", flush=True)
         return False

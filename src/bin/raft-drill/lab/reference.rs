@@ -5,6 +5,7 @@ use super::check::Rule;
 use super::etcd::options::ClusterArgs;
 use super::faults::{Action, Kind, Need, Usual};
 use super::plan::{ApplicationArgs, RunArgs};
+use clap::builder::PossibleValue;
 use clap::{Arg, Args, Command, ValueEnum};
 use harness::generated::assert_table;
 
@@ -50,7 +51,10 @@ fn option_row(option: &Arg) -> Vec<String> {
         Some([name]) if choices.is_empty() || option.is_hide_possible_values_set() => {
             format!(" {name}")
         }
-        _ => format!(" {}", choices.iter().map(|it| it.get_name()).collect::<Vec<_>>().join("|")),
+        _ => format!(
+            " {}",
+            choices.iter().map(PossibleValue::get_name).collect::<Vec<_>>().join("|")
+        ),
     };
     let name = option.get_long().map_or("-- COMMAND…".into(), |long| format!("--{long}{value}"));
     let help = markdown(&option.get_help().unwrap().to_string());
