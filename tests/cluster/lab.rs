@@ -342,14 +342,37 @@ async fn lab_token_faults_invalidate_the_applications_tokens() {
     }
 }
 
-#[tokio::test]
-async fn interrupted_lab_prints_the_verdict() {
-    let mut lab = Lab::start(&[]).await;
-    served(&lab.endpoints[0], "kv/put", KEY).await;
+async fn interrupt(lab: &mut Lab) {
     lab.process.signal(Signal::INT).expect("it runs");
     let exit = eventually("the end", async || {
         lab.process.try_wait().expect("a child").ok_or_else(String::new)
     });
     assert!(exit.await.success());
+}
+
+#[tokio::test]
+async fn interrupted_lab_has_a_verdict_once_a_write_was_acknowledged_even_without_a_call() {
+    let mut unused = Lab::start(&[]).await;
+    interrupt(&mut unused).await;
+    assert!(unused.log().contains("There is no verdict"), "{}", unused.log());
+
+    let dir = TempDir::new().expect("a temporary directory");
+    let numbers = dir.path().join("numbers");
+    let mut lab =
+        Lab::start(&[&format!("--write=echo $LAB_NUMBER >> {}", numbers.display())]).await;
+    eventually("some writes", async || {
+        let written = std::fs::read_to_string(&numbers).unwrap_or_default();
+        if written.lines().count() > 20 { Ok(()) } else { Err(written) }
+    })
+    .await;
+    interrupt(&mut lab).await;
+    assert!(lab.log().contains(" acknowledged writes"), "{}", lab.log());
+}
+
+#[tokio::test]
+async fn interrupted_lab_prints_the_verdict() {
+    let mut lab = Lab::start(&[]).await;
+    served(&lab.endpoints[0], "kv/put", KEY).await;
+    interrupt(&mut lab).await;
     assert!(lab.log().contains("Void: no fault was played"), "{}", lab.log());
 }

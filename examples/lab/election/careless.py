@@ -1,4 +1,6 @@
-"""An order service with four common mistakes. careful.py is the same without them.
+"""An order service with four common mistakes.
+
+careful.py is the same service without the mistakes, and also supports TLS and logins.
 
     raft-drill lab run --instances 2 \\
         --write 'http://127.0.0.1:800$LAB_INSTANCE/orders/$LAB_NUMBER' \\

@@ -51,7 +51,7 @@ pub struct LabArgs {
     command: Option<Command>,
     #[command(flatten)]
     setup: Setup,
-    /// Start with the background load
+    /// Start with the lab's own writer, whose pauses the lab's web page shows
     #[arg(long)]
     load: bool,
 }

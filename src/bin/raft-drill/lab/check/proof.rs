@@ -137,7 +137,10 @@ pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
     let covered = coverage(history, turns).into_iter().chain(recoveries(history, survivals));
     let of_turns = covered.reduce(|first, second| format!("{first}; {second}"));
     let is_measured = downtimes.iter().any(Option::is_some);
-    let of_pause = (of_turns.is_some() && is_measured).then(|| format!("longest pause {pause}"));
+    let has_shortage = super::probes::shortages(history).spans().next().is_some();
+    let beside = if has_shortage { " beyond the forced outage" } else { "" };
+    let of_pause =
+        (of_turns.is_some() && is_measured).then(|| format!("longest pause {pause}{beside}"));
     let of_lost = match audit.lost.len() {
         0 if !audit.differences.is_empty() => "missing at some instances".to_owned(),
         0 if is_checked(history, audit) => "none lost".to_owned(),
@@ -168,7 +171,8 @@ pub fn summary(history: &History, judgement: &Judgement) -> Option<String> {
 /// The longest of some times, each of which ranges from without the lab's own delay to with it.
 fn longest(times: impl Iterator<Item = Range<Ms>>) -> Option<String> {
     let time = times.reduce(|all, one| all.start.max(one.start)..all.end.max(one.end))?;
-    let delayed = format!(", or {} with the lab's own delay", seconds(time.end));
+    let delayed =
+        format!(" to {} (the lab's own delay may explain the difference)", seconds(time.end));
     Some(seconds(time.start) + if time.end >= time.start + DELAY_SHOWN { &delayed } else { "" })
 }
 

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
                               endpoints in ETCD_ENDPOINTS";
-const STANDS_ALONE: &str =
-    "Only the instances had faults, because the application never called the cluster of the lab.";
+const STANDS_ALONE: &str = "Only the instances had faults. The lab also has an etcd cluster with \
+    faults of its own, but the application never called the cluster.";
 const STARVED: &str =
     "the lab or its cluster stood still for half of the time: is this host too busy?";
 const HELD: &str =
@@ -27,7 +27,8 @@ const UNRECOVERED: &str = "the application's calls still failed, but the run end
 const NO_FAULT: &str = "no fault was played";
 const OWN_FAULT: &str =
     "; a failover that you cause counts only with --instances, and --leads or --write";
-const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
+const NO_LOGIN: &str =
+    "the application never logged in: let it use the variables ETCDCTL_USER and ETCDCTL_PASSWORD";
 const CRASH_LOOP: &str = "the command kept crashing again and again after the faults had ended";
 /// This many crashes within one recovery timeout before the end of a run count as a crash loop.
 const CRASHES_MAX: usize = 3;

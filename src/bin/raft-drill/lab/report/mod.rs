@@ -32,7 +32,8 @@ const WAIT: &str = "The wait is the longest time that any client waited for a su
      while the cluster was available.";
 const DOWN: &str = "Down is the time in which no instance was ready.";
 const PAUSE: &str = "Down is the longest pause between two acknowledged writes.";
-const SHORTAGES: &str = "The time in which a fault had taken too many instances is not counted.";
+const SHORTAGES: &str =
+    "While a fault kept too many instances down, the outage was forced, and is not counted.";
 const BRACKETS: &str = "The part of it in which the cluster was unavailable too is in brackets.";
 const DELAYS: &str =
     "The time after \"lab\" is not counted, because the lab's own delay may explain it.";

@@ -59,7 +59,9 @@ pub fn by_hand(plan: &Plan, has_load: bool) -> Result<(), String> {
         conclude_writes(&lab).await?;
         Ok::<_, String>(stage.review(History::clone).await)
     })?;
-    if !history.etcd.calls.is_empty() {
+    if history.etcd.calls.is_empty() && !history.ledger.has_served_since(0) {
+        output::line("There is no verdict, because no application has used the lab.");
+    } else {
         Report::of_open_lab(&history, &decide(&history, &plan.standard)).print();
     }
     Ok(())

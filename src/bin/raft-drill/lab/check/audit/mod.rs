@@ -247,13 +247,17 @@ impl Views<'_> {
                     && (fault.instances.is_empty() || fault.hits(entry.instance))
                     || entry.sent <= fault.to
             };
-            // Of two faults that overlap, the one that hits the instance is the likelier cause.
+            // A fault that hits the instance just after the write is a likelier cause than one that
+            // does not hit it, if the two overlap, or if the other had ended before the write.
             let is_likelier = |later: &&Fault| {
                 let is_hit = |fault: &Fault| fault.hits(entry.instance);
-                later.offset.is_some() && is_hit(later) && !current.is_some_and(is_hit)
+                let has_ended = current.is_some_and(|fault| fault.to < entry.sent);
+                (later.offset.is_some() || has_ended)
+                    && is_hit(later)
+                    && !current.is_some_and(is_hit)
             };
-            let overlapping = next(entry.ended..entry.ended + NEAR).filter(is_likelier);
-            overlapping
+            let likelier = next(entry.ended..entry.ended + NEAR).filter(is_likelier);
+            likelier
                 .or(current.filter(touches))
                 .or(next(entry.ended..entry.ended + self.limit))
                 .or(current)

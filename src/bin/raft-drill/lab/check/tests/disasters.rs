@@ -75,7 +75,8 @@ fn crash_of_all_passes_only_once_the_application_is_back() {
     let verdict = decide(&store(3, &crash(12), &(10..15)), &Standard::default());
     let summary = verdict.summary.unwrap();
     assert_eq!(verdict.outcome, Passed);
-    assert!(summary.starts_with("back after power-cut 1+2+3; longest pause 3.0 s"), "{summary}");
+    let expected = "back after power-cut 1+2+3; longest pause 3.0 s beyond the forced outage";
+    assert!(summary.starts_with(expected), "{summary}");
     for (to, expected) in [(12, Failed), (119, Inconclusive)] {
         let verdict = decide(&store(3, &crash(to), &(10..120)), &Standard::default());
         assert_eq!(verdict.outcome, expected);

@@ -256,6 +256,24 @@ fn harm_of_equal_instances_is_blamed_on_the_fault_that_did_it() {
 }
 
 #[test]
+fn loss_just_before_a_kill_is_not_blamed_on_a_fault_of_the_cluster_that_had_ended() {
+    for (ended, expected) in
+        [(8800, "At fault 2, kill-instance 1"), (9999, "At fault 1, hand-over")]
+    {
+        let mut history = orders(Kind::KillInstance);
+        history.faults[0].id = 1;
+        history.faults.insert(0, Fault::sample(Kind::TransferLeadership, Some(0), 8700, ended));
+        read_all(&mut history, |_, _, list| drop_if(true, list, of(9..10)));
+        let findings = judge(&history, &Standard::default()).findings;
+        let loss = findings.iter().find(|finding| finding.rule == Rule::WriteLost).unwrap();
+        assert!(
+            loss.what.contains(expected) && loss.what.matches("At fault").count() == 1,
+            "{loss:?}"
+        );
+    }
+}
+
+#[test]
 fn next_fault_waits_until_the_reads_have_decided() {
     let pending = |store: Store| {
         let mut history = led(store);

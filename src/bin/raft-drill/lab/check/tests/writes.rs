@@ -111,7 +111,7 @@ fn pause_that_the_lab_may_have_caused_neither_fails_nor_passes() {
         let verdict = decide(&history, &Standard { downtime_max: max, ..Standard::default() });
         let found = (verdict.outcome, verdict.judgement.downtimes[0].unwrap().own);
         assert_eq!(found, (expected, own), "{name}: {:?}", verdict.reason);
-        let is_named = verdict.summary.unwrap().contains("with the lab's own delay");
+        let is_named = verdict.summary.unwrap().contains("the lab's own delay");
         assert_eq!(is_named, own < (resumed - 10) * 1000, "{name}");
         assert!(verdict.reason.is_none_or(|why| why.contains("own probes were delayed")), "{name}");
     }
