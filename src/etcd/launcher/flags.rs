@@ -120,7 +120,7 @@ const fn refused(names: &'static str, reason: &'static str) -> Row {
 const HOUR_MS: u64 = 3_600_000;
 const CLIENT_TLS: &str = "only if a client or metrics URL is https";
 const CLIENT_CA: &str = "only with an https URL and `--trusted-ca-file`";
-const PEER_TLS: &str = "only if the peer URL is https, with `--peer-cert-file`";
+const PEER_TLS: &str = "only if the peer URL is https and `--peer-cert-file` is set";
 const ANY_TLS: &str = "only for ports with https";
 const TRACING: &str = "only with `--enable-distributed-tracing`";
 
@@ -213,7 +213,7 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "auto-tls",
         &["RAFT_TLS_SELF_SIGNED"],
-        "only if a client or metrics URL is https, without `--cert-file`",
+        "only if a client or metrics URL is https and `--cert-file` is not set",
     ),
     derived(
         "peer-cert-file=",
@@ -224,8 +224,8 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "peer-client-cert-file=",
         &["RAFT_PEER_TLS_CLIENT_CERT_FILE", "RAFT_PEER_TLS_CALLER_NAMES"],
-        "only if the peer URL is https, with `--peer-cert-file`. `RAFT_PEER_TLS_CALLER_NAMES` is \
-         set to `optional`",
+        "only if the peer URL is https and `--peer-cert-file` is set. \
+         `RAFT_PEER_TLS_CALLER_NAMES` is set to `optional`",
     ),
     derived("peer-client-key-file=", &["RAFT_PEER_TLS_CLIENT_KEY_FILE"], PEER_TLS),
     derived(
@@ -241,7 +241,7 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "peer-auto-tls",
         &["RAFT_PEER_TLS_SELF_SIGNED"],
-        "only if the peer URL is https, without `--peer-cert-file`",
+        "only if the peer URL is https and `--peer-cert-file` is not set",
     ),
     derived("cipher-suites=", &["RAFT_TLS_CIPHER_SUITES", "RAFT_PEER_TLS_CIPHER_SUITES"], ANY_TLS),
     derived("tls-min-version=", &["RAFT_TLS_MIN_VERSION", "RAFT_PEER_TLS_MIN_VERSION"], ANY_TLS),

@@ -54,8 +54,8 @@ pub struct ApplicationArgs {
     #[arg(long = "max-downtime-s", value_name = "SECONDS", value_parser = milliseconds)]
     downtime_max: Option<Ms>,
     /// Fail the run if an instance that leads or takes writes lacks an acknowledged number for
-    /// longer than this; with 0, any stale read fails [default: the recovery timeout, which does
-    /// not run during a fault]
+    /// longer than this, even during a fault. With 0, any stale read fails [default: the recovery
+    /// timeout, but time during a fault is then not counted]
     #[arg(long = "max-staleness-s", value_name = "SECONDS", value_parser = milliseconds)]
     #[arg(requires = "read")]
     pub staleness_max: Option<Ms>,
