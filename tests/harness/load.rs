@@ -76,14 +76,17 @@ impl Load {
         Self { recorder, shared, tasks }
     }
 
-    /// Waits until `count` more writes are acknowledged.
+    /// Waits until `count` more writes are acknowledged. The timeout is for each write, because a
+    /// timeout for all of them would demand a rate that a busy disk may not reach.
     pub async fn acknowledged(&self, count: usize) {
-        let goal = self.shared.acked.load(Ordering::Relaxed) + count;
-        eventually(&format!("{count} more writes to be acknowledged"), async || {
-            let acked = self.shared.acked.load(Ordering::Relaxed);
-            if acked >= goal { Ok(()) } else { Err(format!("{acked} of {goal}")) }
-        })
-        .await;
+        let acked = || self.shared.acked.load(Ordering::Relaxed);
+        let goal = acked() + count;
+        for next in acked() + 1..=goal {
+            eventually("another write to be acknowledged", async || {
+                if acked() >= next { Ok(()) } else { Err(format!("{} of {goal}", acked())) }
+            })
+            .await;
+        }
     }
 
     /// Stops the load, and returns its history.
