@@ -78,13 +78,14 @@ async fn diverged_member_exits_and_majority_continues() {
     assert_eq!(alarms, [(2, AlarmType::Corrupt)]);
     let addr = cluster.member(lead.id).client_addr.clone();
     assert_eq!(harness::http::get(&addr, "/readyz").await.status, 200, "the leader must be ready");
-    // After a restart, the diverged member exits again without serving any read.
+    // After a restart, the diverged member exits again without serving its own data. Until then,
+    // it may forward a read to the majority.
     cluster.restart(2);
     let reader = cluster.new_client(2);
     let reads = async {
         loop {
             let read = reader.value("before").await;
-            assert!(read.is_err(), "{read:?}");
+            assert!(read.as_ref().map_or(true, |value| *value == Some(b"it".to_vec())), "{read:?}");
             tokio::task::yield_now().await;
         }
     };
