@@ -15,7 +15,7 @@ SENTINEL = "examples/lab/systems/redis-sentinel"
 
 
 def assert_shown(page, command, output):
-    """Each line that `page` shows below `command` is in the output. An ellipsis matches any text."""
+    """Each line that `page` shows below `command` is in the output. `…` matches any text."""
     after = (ROOT / page).read_text().partition(f"$ {command}\n")[2]
     lines = re.split(r"^(?:\$ |```)", after, maxsplit=1, flags=re.MULTILINE)[0].splitlines()
     assert set(lines) - {"…"}, f"{page} shows no output of {command}"
