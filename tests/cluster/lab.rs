@@ -204,7 +204,7 @@ pub fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> St
 #[ignore = "needs etcdctl"]
 fn lab_does_not_pass_an_application_that_fails_or_stays_idle() {
     judged(&[], "put; exit 3", 1, "Failed: the command ended with exit status: 3");
-    judged(&[], "true", 1, "Failed: the command sent no request");
+    judged(&[], "true", 1, "Failed: the application sent no request");
     judged(&[], "put; sleep 600 # <b>", 75, "Void: the application was idle");
 }
 

@@ -7,8 +7,8 @@ use crate::lab::history::{Call, Cue, History, Ms, fault_at};
 use clap::ValueEnum as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
-                              endpoints in ETCD_ENDPOINTS";
+const SILENT_APPLICATION: &str = "the application sent no request for keys, leases or watches to \
+                                  the endpoints in ETCD_ENDPOINTS";
 const STANDS_ALONE: &str = "Only the instances had faults. The lab also has an etcd cluster with \
     faults of its own, but the application never called the cluster.";
 const STARVED: &str =
@@ -131,8 +131,9 @@ fn failure_of_commands(history: &History, standard: &Standard) -> Option<String>
     let is_silent = history.etcd.calls.is_empty() && !history.stands_alone();
     let late_crashes = course.crashes.iter().filter(|at| **at + standard.limit > history.end);
     let last_exit = history.final_exit().filter(|_| is_deserted(history));
+    let silence = course.silence.as_deref().unwrap_or(SILENT_APPLICATION);
     (course.failure.clone())
-        .or_else(|| is_silent.then(|| course.silence.as_deref().unwrap_or(SILENT_COMMAND).into()))
+        .or_else(|| is_silent.then(|| silence.to_owned()))
         .or_else(|| last_exit.map(|why| format!("no instance is left: {why}")))
         .or_else(|| (late_crashes.count() >= CRASHES_MAX).then(|| CRASH_LOOP.to_owned()))
         .filter(|_| course.obstacle.is_none())
