@@ -194,6 +194,20 @@ fn proxy_marks_its_recording_incomplete_when_it_forwards_bytes_that_it_cannot_pa
 }
 
 #[test]
+fn proxy_reads_a_request_with_up_to_100_header_fields() {
+    for (fields, is_read) in [(100, true), (101, false)] {
+        let (stage, mut tap) = tap(None);
+        let others = "a: b\r\n".repeat(fields - 1);
+        let request =
+            format!("POST /v3/kv/range HTTP/1.1\r\n{others}content-length: 2\r\n\r\n{{}}");
+        assert_eq!(tap.request(request.as_bytes()), request.as_bytes());
+        tap.response(&ok(r#"{"header":{"revision":"2"}}"#));
+        assert_eq!(stage.history().blind_spot.is_none(), is_read, "{fields} fields");
+        assert_eq!(endings(&stage).len(), usize::from(is_read), "{fields} fields");
+    }
+}
+
+#[test]
 fn proxy_only_warns_about_an_unexpected_tls_handshake_once_it_has_recorded_a_call() {
     let (stage, mut tap) = tap(None);
     stage.history().etcd.calls.push(Call::default());
