@@ -145,6 +145,11 @@ class Migration(Operator):
         member = self.space.members()[f"store-etcd-{ordinal}"]
         self.space.etcdctl(f"member remove {member}", repeated="not found")
 
+    def keep_down(self, ordinal: int) -> None:
+        """Takes away the pod's image, so that etcd cannot start on the volume again."""
+        self.space.kubectl(f"set image pod/store-etcd-{ordinal} etcd={WRONG_IMAGE}")
+        until("a failed pull", lambda: "ImagePull" in self.space.kubectl("get pods"))
+
     def await_ready(self, *ordinals: int) -> None:
         def ready() -> set[int]:
             return {ordinal for ordinal, pod in self.space.pods().items() if is_ready(pod)}
@@ -182,6 +187,8 @@ def migration_waits_for_a_broken_pod_and_a_missing_voter(space: Namespace) -> No
         # The check has passed, but with a voter that was still whole.
         migration.assert_stop_refuses()
         migration.assert_check_fails("has no ready pod")
+        # Once the others have forgotten the member, its next start would write a log.
+        migration.keep_down(2)
         migration.remove_member(2)
         assert "delete this claim" in migration.check()
         migration.type(STOP)
@@ -203,9 +210,8 @@ def migration_repairs_removed_members(space: Namespace) -> None:
     migration.await_ready(1, 2)
     migration.remove_member(1)
     migration.await_ready(2)
-    # This etcd has no script that keeps an empty pod from forming a cluster, so the image goes.
-    space.kubectl(f"set image pod/store-etcd-1 etcd={WRONG_IMAGE}")
-    until("a failed pull", lambda: "ImagePull" in space.kubectl("get pods"))
+    # This etcd has no script that keeps an empty pod from forming a cluster.
+    migration.keep_down(1)
     shutil.rmtree(space.volume(1) / "data")
     with under_load(space):
         assert migration.check().count("does not need this volume") == 2

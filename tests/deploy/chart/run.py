@@ -503,12 +503,17 @@ def kubeadms_etcd_is_migrated(space: Namespace) -> None:
     def execute(command: str) -> tuple[int, str]:
         return attempt(f"kubectl --namespace=kube-system exec etcd-node -- {command}")
 
+    def is_migrated() -> bool:
+        """`exec` fails while the kubelet replaces the API's copy of the static pod."""
+        code, output = attempt("kubectl --namespace=kube-system get pod etcd-node --output=json")
+        return code == 0 and images.MIGRATED_ETCD in output and is_ready(json.loads(output))
+
     manifest = Path("/etc/kubernetes/manifests/etcd.yaml")
     with Writer(create) as writer:
         manifest.write_text(
             re.sub(r"image: \S+", f"image: {images.MIGRATED_ETCD}", manifest.read_text())
         )
-        until("the new store", lambda: execute("raft-node health")[0] == 0)
+        until("the new store", is_migrated)
         writer.progress()
     found = {one["metadata"]["name"] for one in space.get("configmaps")["items"]}
     assert {f"map-{number}" for number in writer.acknowledged} <= found

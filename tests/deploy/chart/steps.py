@@ -30,7 +30,8 @@ def under_load(space: Namespace) -> Iterator[None]:
 
 
 def assert_commands_work(execute: Callable[[str], tuple[int, str]]) -> None:
-    assert execute("raft-node health") == (0, "SERVING")
+    health = execute("raft-node health")
+    assert health == (0, "SERVING"), health
     code, output = execute("raft-node inspect")
     assert code == 0, output
     # A busy machine can earn advice.
