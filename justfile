@@ -48,7 +48,7 @@ test-floods *ARGS:
 
 # Count the instructions per operation of the hot paths (needs valgrind): `just instructions kv_`
 instructions WORKLOAD="":
-    CARGO_INCREMENTAL=0 cargo test-optimised --quiet --test instructions -- {{WORKLOAD}}
+    CARGO_INCREMENTAL=0 cargo test-one-unit --quiet --test instructions -- {{WORKLOAD}}
 
 # Check that the fuzz targets compile
 fuzz-check:

@@ -91,10 +91,14 @@ run_suites() {
     run_tests "${targets[@]}" -- --include-ignored "${@:2}"
 }
 
-# run_tests ARGUMENT...: `cargo test-optimised`, which must not select no test at all.
+# The target folder and the cargo alias of the tests. A stage that needs another build sets both.
+test_target=optimised
+test_alias=test-optimised
+
+# run_tests ARGUMENT...: runs the optimised tests, and fails if a suite selects no test at all.
 run_tests() {
-    use_target optimised
-    cargo test-optimised --locked --no-fail-fast "$@" 2>&1 | tee "$scratch/tests.log"
+    use_target "$test_target"
+    cargo "$test_alias" --locked --no-fail-fast "$@" 2>&1 | tee "$scratch/tests.log"
     ! grep -q '^test result: ok. 0 passed' "$scratch/tests.log" || die "a suite has run no test"
 }
 
