@@ -20,6 +20,17 @@ use crate::{Fallible, ensure, migration, state, until};
 
 const LEASE: i64 = 98;
 
+/// What a revert from a backup adds to the revision of a cluster with several members.
+const BUMP: i64 = 50_000_000_000_000;
+
+/// What clients see of a member.
+struct Served {
+    revision: i64,
+    member_count: usize,
+    /// The rest of the state, as text.
+    lines: Vec<String>,
+}
+
 pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
     resume(&mut history.cluster).await?;
     let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 3000 };
@@ -60,7 +71,14 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
     }
     cluster.is_migrated = true;
     let ours = Box::pin(served(cluster, at)).await?;
-    migration::assert_equal(("raft-node", &ours), ("etcd after the revert", &etcds));
+    migration::assert_equal(("raft-node", &ours.lines), ("etcd after the revert", &etcds.lines));
+    let bump = etcds.revision - ours.revision;
+    match backup {
+        None => assert_eq!(bump, 0),
+        // A single member computes its revision from the time.
+        Some(_) if ours.member_count == 1 => assert!(bump > 0, "{bump}"),
+        Some(_) => assert_eq!(bump, BUMP),
+    }
     tally.add(format!("revert: {:?}", plan.revert), 1);
     Ok(())
 }
@@ -94,7 +112,7 @@ async fn save(host: &Host) -> Fallible<PathBuf> {
 
 /// Starts all members with `start_grown`, waits until they have the same keys, and returns the
 /// state of the member `at`.
-async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Vec<String>> {
+async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Served> {
     for member in cluster.with_data() {
         cluster.start_grown(member);
     }
@@ -116,7 +134,9 @@ async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Vec<String>> {
             member.id, member.name, member.peer_ur_ls, member.is_learner
         )
     }));
-    Ok(lines)
+    let host = &cluster.hosts[at];
+    let revision = until("the revision", async || Session::root(host).await?.revision().await);
+    Ok(Served { revision: revision.await?, member_count: members.len(), lines })
 }
 
 async fn renew_leases(host: &Host) -> Fallible<()> {

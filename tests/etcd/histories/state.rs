@@ -22,7 +22,7 @@ pub async fn read(host: &Host) -> Fallible<Vec<String>> {
     read_with(host, true).await
 }
 
-/// Reads a member's current state, like `read`, but omits past revisions.
+/// Reads a member's current state, like `read`, but omits the revision and the history.
 pub async fn read_present(host: &Host) -> Fallible<Vec<String>> {
     read_with(host, false).await
 }
@@ -60,7 +60,8 @@ async fn store(root: &Session, has_history: bool) -> Fallible<Vec<String>> {
     let present = root.keys(0).await?;
     let pb::ResponseHeader { cluster_id, revision, .. } = present.header.ok_or("no header")?;
     let oldest = if has_history { oldest_revision(root, revision).await? } else { revision };
-    let mut lines = vec![format!("cluster {cluster_id:x}, revisions {oldest} to {revision}")];
+    let mut lines = vec![format!("cluster {cluster_id:x}")];
+    lines.extend(has_history.then(|| format!("revisions {oldest} to {revision}")));
     let first = root.keys(oldest).await?;
     lines.extend(first.kvs.iter().map(|kv| format!("oldest {}", describe(kv))));
     if oldest < revision {
