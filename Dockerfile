@@ -89,7 +89,7 @@ FROM scratch AS node
 # The version is Cargo.toml's, and tests/tidy holds it to that. The revision and where the source is
 # are the builder's to give: `--build-arg REVISION="$(git rev-parse HEAD)" --build-arg SOURCE=URL`.
 # No date: the same source makes the same labels.
-ARG VERSION=0.7.0
+ARG VERSION=0.8.0
 ARG REVISION=unknown
 ARG SOURCE=unknown
 LABEL org.opencontainers.image.title="raft-node" \

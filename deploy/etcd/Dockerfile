@@ -18,7 +18,7 @@ RUN apt-get update \
 COPY --from=node /raft-node /etcdctl /etcdutl /usr/local/bin/
 COPY --from=node /licenses/etcd /usr/share/doc/etcd-client/copyright
 
-ARG VERSION=0.7.0
+ARG VERSION=0.8.0
 ARG REVISION=unknown
 ARG SOURCE=unknown
 LABEL org.opencontainers.image.title="raft-node" \

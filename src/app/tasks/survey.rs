@@ -562,7 +562,7 @@ fn describe(config: &Config, finding: Finding, address: &str) -> String {
         }
         Finding::Unreadable => {
             "a peer and this member cannot read each other's reports, so they cannot compare their \
-             data directories. Check that the address is a peer port, that the peer runs 0.6.0 or \
+             data directories. Check that the address is a peer port, that the peer runs 0.7.0 or \
              later, and that any proxy between them passes all gRPC headers unchanged"
         }
     };
