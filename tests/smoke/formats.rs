@@ -142,8 +142,9 @@ fn override_peers(cluster: &mut Cluster, id: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directory_of_each_release_opens_with_all_data() {
     const BEFORE_LEASES: &str = "392f18e";
-    let releases =
-        ["c4bd72d", "fb6fc0d", "9b9d9b0", "77bbb127", "a9044437", "36a3b026", "af4bc42e"];
+    let releases = [
+        "c4bd72d", "fb6fc0d", "9b9d9b0", "77bbb127", "a9044437", "36a3b026", "af4bc42e", "4e3d6d5c",
+    ];
     for name in [BEFORE_LEASES].into_iter().chain(releases) {
         let mut cluster = Cluster::prepare(Options::single()).await;
         let directory = cluster.member(1).data_dir.clone();
@@ -194,6 +195,16 @@ async fn forced_member_is_not_forced_again_and_keeps_its_old_cluster_out() {
             code: "1@9cfd5727218b6704-a860ffe0",
             left_behind: "af4bc42e-left-behind",
         },
+        Forced {
+            fixture: Fixture {
+                name: "4e3d6d5c-forced",
+                cluster_id: 0x3464_286c_191c_ff33,
+                revision: 3_234_764_585_801,
+                oldest: 3_234_764_585_800,
+            },
+            code: "1@9cfd5727218b6704-6e61f4e7",
+            left_behind: "4e3d6d5c-left-behind",
+        },
     ];
     for Forced { fixture, code, left_behind } in cases {
         let options = Options::default().env("RAFT_FORCE_NEW_CLUSTER", code);
@@ -224,46 +235,68 @@ async fn forced_member_is_not_forced_again_and_keeps_its_old_cluster_out() {
     }
 }
 
+struct Restored {
+    fixture: Fixture,
+    backup: &'static str,
+    bump: Option<&'static str>,
+}
+
+const RESTORED: &[Restored] = &[
+    Restored {
+        fixture: Fixture {
+            name: "9b9d9b0-restored",
+            cluster_id: 0xc6b8_bb0c_a89f_4913,
+            revision: 49,
+            oldest: LAST_REVISION,
+        },
+        backup: "backup-9b9d9b0.db",
+        bump: None,
+    },
+    Restored {
+        fixture: Fixture {
+            name: "af4bc42e-restored",
+            cluster_id: 0xeb76_215b_27f2_416c,
+            revision: 49,
+            oldest: LAST_REVISION,
+        },
+        backup: "backup-af4bc42e.db",
+        bump: None,
+    },
+    Restored {
+        fixture: Fixture {
+            name: "af4bc42e-restored-auto",
+            cluster_id: 0x5801_8529_d99e_105f,
+            revision: 3_195_692_326_001,
+            oldest: 3_195_692_326_000,
+        },
+        backup: "backup-af4bc42e.db",
+        bump: Some("auto"),
+    },
+    Restored {
+        fixture: Fixture {
+            name: "4e3d6d5c-restored",
+            cluster_id: 0x7e60_44a8_4d89_9c39,
+            revision: 49,
+            oldest: LAST_REVISION,
+        },
+        backup: "backup-4e3d6d5c.db",
+        bump: Some("0"),
+    },
+    Restored {
+        fixture: Fixture {
+            name: "4e3d6d5c-restored-auto",
+            cluster_id: 0x607f_ccc0_858c_44dc,
+            revision: 3_234_765_848_701,
+            oldest: 3_234_765_848_700,
+        },
+        backup: "backup-4e3d6d5c.db",
+        bump: Some("auto"),
+    },
+];
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_member_is_not_restored_again_and_keeps_its_revision() {
-    struct Restored {
-        fixture: Fixture,
-        backup: &'static str,
-        bump: Option<&'static str>,
-    }
-    let cases = [
-        Restored {
-            fixture: Fixture {
-                name: "9b9d9b0-restored",
-                cluster_id: 0xc6b8_bb0c_a89f_4913,
-                revision: 49,
-                oldest: LAST_REVISION,
-            },
-            backup: "backup-9b9d9b0.db",
-            bump: None,
-        },
-        Restored {
-            fixture: Fixture {
-                name: "af4bc42e-restored",
-                cluster_id: 0xeb76_215b_27f2_416c,
-                revision: 49,
-                oldest: LAST_REVISION,
-            },
-            backup: "backup-af4bc42e.db",
-            bump: None,
-        },
-        Restored {
-            fixture: Fixture {
-                name: "af4bc42e-restored-auto",
-                cluster_id: 0x5801_8529_d99e_105f,
-                revision: 3_195_692_326_001,
-                oldest: 3_195_692_326_000,
-            },
-            backup: "backup-af4bc42e.db",
-            bump: Some("auto"),
-        },
-    ];
-    for Restored { fixture, backup, bump } in cases {
+    for &Restored { fixture, backup, bump } in RESTORED {
         let mut cluster = Cluster::prepare(Options::single()).await;
         let member = cluster.member(1);
         unpack(fixture.name, &member.data_dir);
@@ -295,6 +328,8 @@ async fn imported_member_is_not_imported_again_and_keeps_its_ids() {
         ("9b9d9b0-imported-retired", LAST_REVISION + 1),
         ("af4bc42e-imported", LAST_REVISION),
         ("af4bc42e-imported-retired", LAST_REVISION + 1),
+        ("4e3d6d5c-imported", LAST_REVISION),
+        ("4e3d6d5c-imported-retired", LAST_REVISION + 1),
     ] {
         let fixture = Fixture { name, cluster_id: ETCD_CLUSTER_ID, revision, oldest: COMPACTED };
         let root = tempfile::tempdir().expect("a directory");
@@ -320,32 +355,61 @@ async fn imported_member_is_not_imported_again_and_keeps_its_ids() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_stays_a_replica_and_serves() {
-    let (name, revision) = ("af4bc42e-replica", LAST_REVISION + 1);
-    let fixture = Fixture { name, cluster_id: DEFAULT_CLUSTER_ID, revision, oldest: COMPACTED };
-    let mut cluster = Cluster::prepare(Options::single()).await;
-    let directory = cluster.root().join("node2");
-    unpack(name, &directory);
-    unpack("af4bc42e-voter", &cluster.member(1).data_dir);
-    let (code, found) = inspected(&directory.display().to_string());
-    let progress = &found["replica"]["revision"];
-    assert_eq!((code, progress), (Some(0), &json!(revision)), "{found:#}");
+    for (name, its_voter) in
+        [("af4bc42e-replica", "af4bc42e-voter"), ("4e3d6d5c-replica", "4e3d6d5c-voter")]
+    {
+        let revision = LAST_REVISION + 1;
+        let fixture = Fixture { name, cluster_id: DEFAULT_CLUSTER_ID, revision, oldest: COMPACTED };
+        let mut cluster = Cluster::prepare(Options::single()).await;
+        let directory = cluster.root().join("node2");
+        unpack(name, &directory);
+        unpack(its_voter, &cluster.member(1).data_dir);
+        let (code, found) = inspected(&directory.display().to_string());
+        let progress = &found["replica"]["revision"];
+        assert_eq!((code, progress), (Some(0), &json!(revision)), "{name}: {found:#}");
 
-    // `RAFT_ROLE` is unset, so that only the stored data can make member 2 a replica.
-    let voter = format!("1={}", cluster.member(1).peer_addr);
-    cluster.join(2, &[1], &[("RAFT_PEER_OVERRIDES", &voter)]);
-    override_peers(&mut cluster, 1);
-    cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
-    cluster.restart(1);
-    for writes in 0..2 {
-        if writes > 0 {
-            cluster.kill(2);
-            cluster.restart(2);
+        // `RAFT_ROLE` is unset, so that only the stored data can make member 2 a replica.
+        let voter = format!("1={}", cluster.member(1).peer_addr);
+        cluster.join(2, &[1], &[("RAFT_PEER_OVERRIDES", &voter)]);
+        override_peers(&mut cluster, 1);
+        cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
+        cluster.restart(1);
+        for writes in 0..2 {
+            if writes > 0 {
+                cluster.kill(2);
+                cluster.restart(2);
+            }
+            cluster.settled().await;
+            assert_continues(cluster.client(2), fixture, writes).await;
+            cluster.member(2).logged("the log says that this member is a replica").await;
+            let listed = &cluster.status_page(1).await["members"][1];
+            assert_eq!(
+                (&listed["id"], &listed["replica"]),
+                (&json!(2), &json!(true)),
+                "{listed:#}"
+            );
         }
-        cluster.settled().await;
-        assert_continues(cluster.client(2), fixture, writes).await;
-        cluster.member(2).logged("the log says that this member is a replica").await;
-        let listed = &cluster.status_page(1).await["members"][1];
-        assert_eq!((&listed["id"], &listed["replica"]), (&json!(2), &json!(true)), "{listed:#}");
+        assert_lease_and_user(cluster.client(2), name).await;
     }
-    assert_lease_and_user(cluster.client(2), name).await;
+}
+
+/// Release 0.7.0 stores a transaction of more than 128 operations as command kind 13.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_transaction_in_the_log_is_applied_whole_at_one_revision() {
+    const REVISION: i64 = 2;
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let directory = cluster.member(1).data_dir.clone();
+    unpack("4e3d6d5c-long-txn", &directory);
+    // Without a snapshot, the keys can come only from the command in the log.
+    let (code, found) = inspected(&directory.display().to_string());
+    assert_eq!((code, &found["snapshots"]), (Some(0), &json!([])), "{found:#}");
+
+    // `RAFT_MAX_TXN_OPS` is unset, because it limits new requests and not the log.
+    cluster.restart(1);
+    cluster.settled().await;
+    let client = cluster.client(1);
+    let expected: Vec<_> =
+        (100..300).map(|n| (format!("key{n}"), format!("{n}"), REVISION)).collect();
+    assert_eq!(keys_at(client, 0).await.expect("the keys"), expected);
+    assert_eq!(client.put("written", "now").await.expect("a write"), REVISION + 1);
 }
