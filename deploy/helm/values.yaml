@@ -107,13 +107,6 @@ restore:
   # revision, and a number is added to the backup's.
   bumpRevision: auto
 
-# Like `raftNodeImage`, but with this chart's labels and values, and only on claims that have etcd's
-# data. It must stay on for the life of the release.
-bitnami:
-  enabled: false
-  # As it was in that chart.
-  clusterDomain: cluster.local
-
 service:
   type: ClusterIP
   annotations: {}

@@ -1,4 +1,3 @@
-fullnameOverride: store-etcd
-bitnami: {enabled: true}
-podSecurityContext: {runAsUser: 1001, runAsGroup: 1001, fsGroup: 1001}
-auth: {existingSecret: store-root, existingSecretKey: etcd-root-password}
+raftNodeImage: raft-node:etcd
+replicaCount: 3
+auth: {rbac: {existingSecret: store-root}}

@@ -3,6 +3,7 @@ Fails the rendering, before anything has changed, where an installation or an up
 cluster worse off, or would not do what the values ask for.
 */}}
 {{- define "raft-node.guard" -}}
+{{- include "raft-node.guardRemovedValues" . }}
 {{- include "raft-node.guardLayout" . }}
 {{- /* Neither the check nor the revert updates the StatefulSet. */}}
 {{- if and .Settings.present (not (or .Settings.preflight .Settings.revertToEtcd)) }}
@@ -14,24 +15,68 @@ cluster worse off, or would not do what the values ask for.
 {{- include "raft-node.guardRestore" . }}
 {{- end }}
 
+{{/*
+`bitnami` passes only where it has no effect, as with the defaults that the values of 0.7.0 carry.
+To ignore any other setting would give the pods other claims or other addresses.
+*/}}
+{{- define "raft-node.guardRemovedValues" -}}
+{{- $s := .Settings }}
+{{- $isEnabled := ($s.bitnami).enabled }}
+{{- $values := dict }}
+{{- with ($s.bitnami).clusterDomain }}
+{{- if not (has . (list "cluster.local" $s.clusterDomain)) }}{{ $_ := set $values "clusterDomain" . }}{{ end }}
+{{- end }}
+{{- $steps := "" }}
+{{- if $isEnabled }}
+{{- /* Under a wrong name, the pods then wait instead of forming an empty cluster. */}}
+{{- $_ := set $values "env" (dict "RAFT_BOOTSTRAP" "never") }}
+{{- if not $s.isDropIn }}
+{{- $_ := include "raft-node.dropInValues" . | fromYaml | merge $values }}
+{{- $steps = print "\nCheck that replicas is the number of members. The pods get other labels, so they must stop"
+  " together: take steps 2 to 5 of \"From Bitnami's chart\" in deploy/helm/README.md." }}
+{{- end }}
+{{- end }}
+{{- with $values }}
+{{- $place := eq $.Chart.Name "raft-node" | ternary "" (printf " under `%s:`" $.Chart.Name) }}
+{{- fail (print "bitnami." (empty $isEnabled | ternary "clusterDomain" "enabled") " no longer exists. Nothing was"
+  " changed. To continue with the same claims and addresses, put all your values into a file (`helm get values`),"
+  " remove bitnami from it, and merge in these values" $place "\n\n" (toYaml .) "\n" $steps) }}
+{{- end }}
+{{- end }}
+
+{{/* `raftNodeImage`, and the values that keep its other defaults from changing a release. */}}
+{{- define "raft-node.dropInValues" -}}
+{{- $s := .Settings }}
+raftNodeImage: {{ quote $s.image.reference }}
+fullnameOverride: {{ include "raft-node.name" . | quote }}
+replicas: {{ .Values.replicas | default $s.declared | default (max 3 (len $s.claims)) }}
+resources: {{ toJson $s.resources }}
+{{- if eq (int ($s.securityContext).runAsUser | default ($s.podSecurityContext).runAsUser | int) 65532 }}
+containerSecurityContext: {runAsUser: 65532}
+{{- end }}
+{{- if not (include "raft-node.authSecret" .) }}
+auth: {rbac: {create: false}}
+{{- if not (or $s.networkPolicy.clients (eq $s.tls.client.clientAuth "required")) }}
+networkPolicy: {clients: [{podSelector: {}}]}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Pods with other names or paths would begin an empty cluster beside the data. */}}
 {{- define "raft-node.guardLayout" -}}
 {{- $s := .Settings }}
 {{- $name := include "raft-node.name" . }}
 {{- $service := dig "spec" "serviceName" "" $s.present }}
 {{- $isOther := and $service (ne $service (include "raft-node.headless" .)) }}
-{{- if $s.hasBitnamisNames }}
+{{- if $s.isDropIn }}
 {{- if $isOther }}
 {{- fail (print "the StatefulSet " $name " does not have the names of Bitnami's chart. To continue"
-  " with its data, remove raftNodeImage, replicaCount, auth.rbac and bitnami from the values") }}
-{{- end }}
-{{- if and ($s.bitnami).enabled (or $s.restore.file $s.restore.url (not $s.persistence.enabled)) }}
-{{- fail "bitnami.enabled continues on etcd's claims: it needs persistence, and excludes restore" }}
+  " with its data, remove raftNodeImage, replicaCount and auth.rbac from the values") }}
 {{- end }}
 {{- else if or $isOther (and (has 0 $s.claims) (not (or $s.restore.file $s.restore.url))) }}
 {{- fail (print $name " has the claims of Bitnami's chart. To continue with their data, set"
-  " raftNodeImage (deploy/helm/README.md), or keep bitnami.enabled in a release that has it. To begin"
-  " empty, choose another name, or delete that chart's release and claims") }}
+  " raftNodeImage (deploy/helm/README.md). To begin empty, choose another name, or delete that"
+  " chart's release and claims") }}
 {{- end }}
 {{- end }}
 
@@ -87,7 +132,7 @@ Services, and then fail on the StatefulSet.
 {{- end }}
 {{- $isCorrected := and $previous (not (dig "status" "readyReplicas" 0 $s.present)) }}
 {{- $isNew := and (ne $wanted $previous) (not $isCorrected) (or $s.present .Release.IsInstall) }}
-{{- if and $wanted $isNew (without $s.claims ($s.hasBitnamisNames | ternary -1 0)) }}
+{{- if and $wanted $isNew (without $s.claims ($s.isDropIn | ternary -1 0)) }}
 {{- $claims := list }}
 {{- range $s.claims }}
 {{- $claims = append $claims (printf "data-%s-%d" (include "raft-node.name" $) .) }}

@@ -4,7 +4,7 @@ etcd's data has the members' addresses.
 */}}
 
 {{- define "raft-node.firstOrdinal" -}}
-{{ .Settings.hasBitnamisNames | ternary 0 1 }}
+{{ .Settings.isDropIn | ternary 0 1 }}
 {{- end }}
 
 {{- define "raft-node.lastPod" -}}
@@ -12,7 +12,7 @@ etcd's data has the members' addresses.
 {{- end }}
 
 {{- define "raft-node.peerPort" -}}
-{{ .Settings.hasBitnamisNames | ternary 2380 5001 }}
+{{ .Settings.isDropIn | ternary 2380 5001 }}
 {{- end }}
 
 {{- define "raft-node.clientPort" -}}
@@ -20,7 +20,7 @@ etcd's data has the members' addresses.
 {{- end }}
 
 {{- define "raft-node.headless" -}}
-{{ include "raft-node.name" . }}{{ .Settings.hasBitnamisNames | ternary "-headless" "-members" }}
+{{ include "raft-node.name" . }}{{ .Settings.isDropIn | ternary "-headless" "-members" }}
 {{- end }}
 
 {{/*
@@ -28,11 +28,10 @@ A pod's host name is its name, followed by this. The resolver gives up on a name
 for its first search domain, so such a name is written in full.
 */}}
 {{- define "raft-node.domain" -}}
-{{- $cluster := (.Settings.bitnami).clusterDomain | default "cluster.local" }}
-{{- if eq $cluster "cluster.local" }}{{ $cluster = .Settings.clusterDomain }}{{ end }}
+{{- $cluster := .Settings.clusterDomain }}
 {{- $short := printf "%s.%s.svc" (include "raft-node.headless" .) .Release.Namespace }}
 {{- $searched := printf "%s-1.%s.%s.svc.%s" (include "raft-node.name" .) $short .Release.Namespace $cluster }}
-{{- $short }}{{ if or .Settings.hasBitnamisNames (gt (len $searched) 253) }}.{{ $cluster }}{{ end }}
+{{- $short }}{{ if or .Settings.isDropIn (gt (len $searched) 253) }}.{{ $cluster }}{{ end }}
 {{- end }}
 
 {{/* Takes a list: the chart's context, and the ordinal of a pod. */}}

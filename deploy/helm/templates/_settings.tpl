@@ -18,7 +18,6 @@ result is complete without them.
 {{- /* What only Bitnami's values can set. */}}
 {{- $_ := set $s "passed" (dict "pod" dict "service" dict "claim" dict "labels" dict "annotations" dict) }}
 {{- $_ := set $s "isDropIn" (not (not (or $s.raftNodeImage (hasKey $s "replicaCount") (hasKey $s.auth "rbac")))) }}
-{{- $_ := set $s "hasBitnamisNames" (or $s.isDropIn (eq true (($s.bitnami).enabled | default false))) }}
 {{- if $s.isDropIn }}
 {{- include "raft-node.translateNames" . }}
 {{- end }}
@@ -115,7 +114,7 @@ it takes to mount all claims of an earlier release).
 {{- $found := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-initial") }}
 {{- $formed = dig "data" "replicas" 0 $found }}
 {{- /* Empty pods wait for all initial pods, so those cover every claim that may hold the data. */}}
-{{- else if and (gt (int $kept) $replicas) (not ($s.bitnami).enabled) }}
+{{- else if gt (int $kept) $replicas }}
 {{- $formed = $kept }}
 {{- end }}
 {{- $_ := set $s "initialReplicas" ($s.initialReplicas | default $formed | int) }}

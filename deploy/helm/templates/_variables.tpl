@@ -3,13 +3,13 @@
 RAFT_NODE_ID: auto
 RAFT_NODE_NAME: $(POD)
 RAFT_POD_VOLUME: /data
-{{- if .Settings.hasBitnamisNames }}
+{{- if .Settings.isDropIn }}
 RAFT_ETCD_DATA_DIR: /data/data
 RAFT_DATA_DIR: /data/data/raft-node
 {{- else }}
 RAFT_DATA_DIR: /data/member
 {{- end }}
-RAFT_BOOTSTRAP: {{ if (.Settings.bitnami).enabled }}never{{ else }}all{{ end }}
+RAFT_BOOTSTRAP: all
 RAFT_CLUSTER_TOKEN: {{ include "raft-node.domain" . | trunc 128 }}
 RAFT_PEER_LISTEN: 0.0.0.0:{{ include "raft-node.peerPort" . }}
 RAFT_PEER_ADVERTISE: $(POD).{{ include "raft-node.domain" . }}:{{ include "raft-node.peerPort" . }}
@@ -34,7 +34,7 @@ RAFT_TLS_CLIENT_AUTH: {{ .Settings.tls.client.clientAuth }}
 RAFT_PEER_TLS_CERT_FILE: /peer-tls/tls.crt
 RAFT_PEER_TLS_KEY_FILE: /peer-tls/tls.key
 RAFT_PEER_TLS_CA_FILE: /peer-tls/ca.crt
-{{- if .Settings.hasBitnamisNames }}
+{{- if .Settings.isDropIn }}
 RAFT_PEER_TLS_IDENTITY: host
 {{- end }}
 {{- else if include "raft-node.authSecret" . }}

@@ -2,7 +2,7 @@
 {{- $s := .Settings }}
 {{- if $s.revertToEtcd }}
 {{- $name := include "raft-node.name" . }}
-{{- if or .Release.IsUpgrade (not (and $s.hasBitnamisNames $s.persistence.enabled)) }}
+{{- if or .Release.IsUpgrade (not (and $s.isDropIn $s.persistence.enabled)) }}
 {{- fail (print "revertToEtcd is only for `helm template`, with the values of a release on"
   " Bitnami's claims: see \"Revert to etcd\" in deploy/helm/README.md") }}
 {{- end }}

@@ -266,6 +266,58 @@ def own_values_keep_their_meaning():
         assert Release(CHART, f"resources: {values}").container["resources"] == expected, values
 
 
+def advice(cause, values):
+    """The values that the chart's refusal of `values` tells the user to add."""
+    done = helm(CHART, values)
+    assert done.returncode and f"{cause} no longer exists" in done.stderr, (values, done.stderr)
+    return yaml.safe_load(done.stderr.split("\n\n")[1])
+
+
+def bitnami_enabled_fails_with_values_that_keep_the_claims():
+    values = advice("bitnami.enabled", "bitnami: {enabled: true, clusterDomain: a.b}")
+    release = Release(CHART, yaml.dump(values))
+    assert "StatefulSet/store-raft-node" in release.objects
+    assert (release.set["replicas"], release.set["ordinals"]["start"]) == (3, 0)
+    domain = "store-raft-node-headless.apps.svc.a.b"
+    assert {
+        "RAFT_DATA_DIR": "/data/data/raft-node",
+        "RAFT_CLUSTER_TOKEN": domain,
+        "RAFT_PEER_ADVERTISE": f"$(POD).{domain}:2380",
+        "RAFT_BOOTSTRAP": "never",
+    }.items() <= release.env.items(), release.env
+    assert "RAFT_ROOT_PASSWORD_FILE" not in release.env
+    assert release.container["securityContext"]["runAsUser"] == 65532
+    assert release.container["resources"] == Release(CHART).container["resources"]
+    clients = release.objects["NetworkPolicy/store-raft-node"]["spec"]["ingress"][2]
+    assert {"podSelector": {}} in clients["from"]
+
+    enabled = "bitnami: {enabled: true}\n"
+    own = "replicas: 5\nauth: {existingSecret: a}\npodSecurityContext: {runAsUser: 1001}"
+    values = advice("bitnami.enabled", enabled + own)
+    assert values["replicas"] == 5
+    assert not values.keys() & {"auth", "networkPolicy", "containerSecurityContext"}
+    values = advice("bitnami.enabled", f"{enabled}raftNodeImage: '{IMAGE}'")
+    assert values == {"env": {"RAFT_BOOTSTRAP": "never"}}
+
+
+def bitnami_cluster_domain_fails_with_its_successor():
+    values = f"raftNodeImage: '{IMAGE}'\nbitnami: {{enabled: false, clusterDomain: a.b}}"
+    assert advice("bitnami.clusterDomain", values) == {"clusterDomain": "a.b"}
+
+
+def bitnami_without_an_effect_changes_nothing():
+    for mode in ("replicas: 3", f"raftNodeImage: '{IMAGE}'\nauth: {{rootPassword: a}}"):
+        for domain, bitnami in [
+            ("cluster.local", "{enabled: false, clusterDomain: cluster.local}"),
+            ("a.b", "{enabled: false, clusterDomain: cluster.local}"),
+            ("a.b", "{enabled: false, clusterDomain: a.b}"),
+            ("a.b", "null"),
+        ]:
+            values = f"{mode}\nclusterDomain: {domain}\n"
+            carried = Release(CHART, f"{values}bitnami: {bitnami}")
+            assert carried.text == Release(CHART, values).text, (mode, domain, bitnami)
+
+
 def globals_count():
     values = "global: {storageClass: fast, imageRegistry: a.b, imagePullSecrets: [c]}\n"
     for release in (Release(CHART, values), Release(PARENTS["storage"], values)):
@@ -335,6 +387,9 @@ for test in (
     openshift_assigns_only_the_default_ids,
     notes_list_ignored_values,
     own_values_keep_their_meaning,
+    bitnami_enabled_fails_with_values_that_keep_the_claims,
+    bitnami_cluster_domain_fails_with_its_successor,
+    bitnami_without_an_effect_changes_nothing,
     globals_count,
     scaling_changes_no_pod_and_no_immutable_object,
     tmp_is_mounted_once,

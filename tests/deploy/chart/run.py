@@ -424,19 +424,42 @@ def bitnami_volumes_are_migrated(space: Namespace) -> None:
         space.has(replicas)
 
 
-def single_bitnami_volume_is_migrated(space: Namespace) -> None:
+def release_with_bitnami_enabled_continues_on_its_claims(space: Namespace) -> None:
     space.run_bitnami(1)
-    one = "--set=replicas=1"
-    space.name = "misspelt"
-    space.helm("install", BITNAMI_VALUES, one, "--set=fullnameOverride=misspelt")
-    space.logs(0, "has no data of etcd")
-    space.uninstall()
-
-    space.name = "store-etcd"
-    space.helm("install", BITNAMI_VALUES, one, "--set=podSecurityContext.runAsUser=65532")
-    space.logs(0, "set podSecurityContext.runAsUser to 1001")
-    space.helm("upgrade", BITNAMI_VALUES, one)
+    ids = {"runAsUser": 1001, "runAsGroup": 1001, "fsGroup": 1001}
+    values = {
+        "fullnameOverride": space.name,
+        "replicas": 1,
+        "bitnami": {"enabled": True},
+        "podSecurityContext": ids,
+        "auth": {"existingSecret": "store-root", "existingSecretKey": "etcd-root-password"},
+        "resources": {"requests": {"cpu": "20m"}},
+        "minReadySeconds": MIN_READY_S,
+        "env": PATIENT,
+    }
+    operator = migration.Operator(space, str(previous_release(space) / "helm"), values)
+    operator.type("helm install RELEASE CHART --values VALUES")
     space.has(1)
+    space.etcdctl("put after import")
+    members = space.members()
+
+    operator.chart = str(Path(CHART).resolve())
+    assert "bitnami.enabled no longer exists" in operator.upgrade(succeeds=False)
+    del values["bitnami"]
+    values |= {"raftNodeImage": "raft-node:etcd", "env": PATIENT | {"RAFT_BOOTSTRAP": "never"}}
+    assert "cannot be updated in place" in operator.upgrade(succeeds=False)
+    operator.stop()
+    operator.start()
+    space.has(1)
+    assert space.members() == members
+    assert space.etcdctl("get after --print-value-only") == "import"
+
+
+def pod_that_may_not_bootstrap_waits_for_data(space: Namespace) -> None:
+    space.name = "store-etcd"
+    space.helm("install", "--set=raftNodeImage=raft-node:etcd,env.RAFT_BOOTSTRAP=never")
+    space.logs(0, "has no data of etcd")
+    assert not is_ready(space.pods()[0])
 
 
 def member_that_bitnami_removed_returns(space: Namespace) -> None:
@@ -542,7 +565,8 @@ TESTS = [
     late_password_turns_authentication_on,
     pods_that_helm_does_not_know_join_no_cluster,
     manifests_grow_only_with_the_documented_patch,
-    single_bitnami_volume_is_migrated,
+    release_with_bitnami_enabled_continues_on_its_claims,
+    pod_that_may_not_bootstrap_waits_for_data,
     member_that_bitnami_removed_returns,
     *openshift.TESTS,
     kubeadms_etcd_is_migrated,
