@@ -8,8 +8,9 @@
 //! validates addresses with a token (RFC 9000, §8.1).
 //!
 //! A member that is called before it knows the hash refuses the call and dials the caller at once.
-//! After that, each has the other's hash. After the first contact, the directory id identifies the
-//! caller (`storage::PeerDirectories`). That still works after a restart, which changes the token.
+//! After that, each has the other's hash. After the first contact, the directory id proves the
+//! caller's member id (`storage::PeerDirectories`). The token, which changes at every start, then
+//! tells the member from a copy of its machine (`transport::occupancy`).
 
 use std::fmt;
 

@@ -76,6 +76,10 @@ pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
 /// The metadata key that marks the refusal of an applicant which does not answer at its address.
 pub(crate) const NOT_AT_ADDRESS_KEY: &str = "raft-not-at-address";
 
+/// The metadata key that marks the refusals of a process which is no member yet. Its value tells
+/// the caller which process has answered.
+pub(crate) const VACANT_KEY: &str = "raft-vacant";
+
 /// The metadata key that marks the refusal of a new member which root has not added. Its value is
 /// the cost and the salt of root's password, or empty if that password would not help.
 pub(crate) const NOT_ADDED_KEY: &str = "raft-not-added";

@@ -172,6 +172,11 @@ impl RaftNode {
         self.membership.at(index)
     }
 
+    /// An index at or before which the membership in force was appended.
+    pub(crate) fn membership_index(&self) -> Index {
+        self.membership.since().max(self.first_index().prev())
+    }
+
     /// The term of the entry at `index`, if it is in memory or the last one compacted.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)

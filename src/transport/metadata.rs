@@ -23,10 +23,11 @@ use std::collections::BTreeMap;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-use crate::proto::DIRECTORY_ID_KEY as DIRECTORY_ID;
+use crate::proto::{DIRECTORY_ID_KEY as DIRECTORY_ID, VACANT_KEY};
 use crate::raft::types::{DirectoryId, NodeId};
 
-use super::Config;
+use super::occupancy::Answer;
+use super::{AddressToken, Config, TokenHash};
 pub(crate) use crate::raft::peer_claim::PeerRejection;
 
 // `instance` is the protocol's name for a directory id, in all releases.
@@ -91,6 +92,20 @@ pub(crate) fn add_unreached(metadata: &mut MetadataMap) {
 /// Whether the sender of a call says that no peer has dialled it yet.
 pub(crate) fn is_unreached(metadata: &MetadataMap) -> bool {
     metadata.contains_key(UNREACHED)
+}
+
+/// The process that has made a call, by the hash of its address token.
+pub(super) fn calling_process(metadata: &MetadataMap) -> Option<TokenHash> {
+    AddressToken::read(metadata).map(AddressToken::hash)
+}
+
+/// Who has sent a response or a refusal with this `metadata`.
+pub(super) fn answer(metadata: &MetadataMap) -> Answer<TokenHash> {
+    match TokenHash::read(metadata) {
+        Some(process) => Answer::Member(process),
+        None if metadata.contains_key(VACANT_KEY) => Answer::Vacant,
+        None => Answer::Nobody,
+    }
 }
 
 /// Whether the sender of a call knows this member's data directory.

@@ -8,8 +8,9 @@
 //!   connection is reset
 //! - *validity*: only valid messages reach the core (`decode`)
 //! - *authentic senders*: a message with a member's id comes from that member ([`AddressToken`],
-//!   and [`Inbox::verify_claim`]). A caller that this member does not list must prove that it is a
-//!   member, and the core decides which of its messages to accept.
+//!   and [`Inbox::verify_claim`]), and not from a copy of its machine ([`occupancy`]). A caller
+//!   that this member does not list must prove that it is a member, and the core decides which of
+//!   its messages to accept.
 //!
 //! # Lanes
 //!
@@ -72,6 +73,7 @@ mod encode;
 mod large_messages;
 mod log;
 mod metadata;
+pub mod occupancy;
 mod peer;
 mod peer_client;
 mod peers;
@@ -88,7 +90,7 @@ pub mod testing;
 mod tests;
 mod tunnel;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -477,7 +479,7 @@ impl Transport {
     }
 
     /// Sets the members to dial. Starts lanes to new members, and ends the lanes and streams of
-    /// members that are no longer listed. A peer whose address has changed is treated as new.
+    /// members that are no longer listed. A peer whose address has changed gets new streams.
     ///
     /// An inbound-only peer that becomes a member keeps its streams.
     pub(crate) fn update_peers(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
@@ -487,17 +489,18 @@ impl Transport {
         let me = self.peers.config.me;
         let wanted: Vec<_> = peers.into_iter().filter(|(id, _)| *id != me).collect();
         self.peers.change(|table| {
-            table.retain(|id, peer| {
+            let is_outdated = |id: &NodeId, peer: &mut Arc<Peer>| {
                 let wanted = wanted.iter().find(|(wanted, _)| wanted == id).map(|(_, addr)| addr);
-                let stays = peer.addr().is_none_or(|addr| wanted.is_some_and(|at| at == addr));
-                if !stays {
-                    info!(peer = id.get(), addr = peer.addr(), "peer removed");
-                    peer.close();
-                }
-                stays
-            });
+                peer.addr().is_some_and(|addr| wanted.is_none_or(|at| at != addr))
+            };
+            let outdated: BTreeMap<_, _> = table.extract_if(.., is_outdated).collect();
+            for peer in outdated.values() {
+                info!(peer = peer.id.get(), addr = peer.addr(), "peer removed");
+                peer.close();
+            }
             for (id, addr) in wanted {
-                let peer = table.entry(id).or_insert_with(|| Arc::new(Peer::new(id)));
+                let new = || outdated.get(&id).map_or_else(|| Peer::new(id), |peer| peer.moved());
+                let peer = table.entry(id).or_insert_with(|| Arc::new(new()));
                 if peer.addr().is_none() {
                     (self.start_lanes)(peer, addr);
                 }

@@ -5,17 +5,17 @@ use std::sync::{Mutex, OnceLock};
 
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tonic::metadata::MetadataMap;
 
+use super::TokenHash;
 use super::contact::Contact;
 use super::counts::{Counter, PeerCounts};
 use super::decode::Lane;
 use super::detour;
 use super::encode::{self, Call, Frame};
+use super::occupancy::{Hearing, Occupancy};
 use super::pending_calls::PendingCalls;
 use super::queue::{Dropped, Slot};
 use super::route::{Dialled, Kind, Path, Stream};
-use super::{AddressToken, TokenHash};
 use crate::os::sync::MutexExt;
 use crate::proto::raft as wire;
 use crate::raft::message::Message;
@@ -81,8 +81,8 @@ pub(crate) struct Peer {
     unproven: AtomicBool,
     /// The directory id with which an inbound-only peer has proved that it is a member.
     insider: Mutex<Option<DirectoryId>>,
-    /// The hash of the peer's address token, learned by dialling the peer.
-    token_hash: Mutex<Option<TokenHash>>,
+    /// Which process is heard as the peer. The hash of its address token identifies a process.
+    pub(super) occupancy: Mutex<Occupancy<TokenHash>>,
     removed: AtomicBool,
     tasks: Mutex<Vec<AbortHandle>>,
     pub(super) traffic: Traffic,
@@ -143,11 +143,17 @@ impl Peer {
             may_report_loss: AtomicBool::new(false),
             unproven: AtomicBool::new(false),
             insider: Mutex::default(),
-            token_hash: Mutex::default(),
+            occupancy: Mutex::default(),
             removed: AtomicBool::new(false),
             tasks: Mutex::default(),
             traffic: Traffic::default(),
         }
+    }
+
+    /// Creates the peer that follows this one at a new address. The running process is heard until
+    /// another answers there, because an operator changes the address before the move.
+    pub(super) fn moved(&self) -> Self {
+        Self { occupancy: Mutex::new(self.occupancy.locked().clone()), ..Self::new(self.id) }
     }
 
     /// Returns this peer's connection state and traffic counters. `now_us` is the time since the
@@ -189,20 +195,13 @@ impl Peer {
         self.addr().is_some() || self.followed.load(Ordering::Relaxed)
     }
 
-    /// Stores the hash of the peer's address token, and returns false if `metadata` has none. Pass
-    /// only the metadata of a response on a connection that this member dialled.
-    pub(crate) fn learn_token(&self, metadata: &MetadataMap) -> bool {
-        let Some(hash) = TokenHash::read(metadata) else { return false };
-        *self.token_hash.locked() = Some(hash);
-        true
-    }
-
-    /// Whether a call's metadata contains the peer's address token, which proves that the caller
-    /// owns the peer's address.
-    pub(crate) fn has_token(&self, metadata: &MetadataMap) -> bool {
-        let Some(token) = AddressToken::read(metadata) else { return false };
-        let expected = *self.token_hash.locked();
-        expected == Some(token.hash())
+    /// Judges a call of `process`, which has the peer's data directory.
+    pub(super) fn hearing(&self, process: TokenHash, now_us: u64) -> Hearing {
+        let mut occupancy = self.occupancy.locked();
+        if self.addr().is_none() {
+            occupancy.on_unlisted_call(process, now_us);
+        }
+        occupancy.on_call(process, now_us)
     }
 
     /// Records that the caller with this `directory` has proved that it is a member. Only streams

@@ -17,6 +17,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::warn;
 
 use crate::net::tls::{MemberStream, PeerConnection};
+use crate::os::sync::MutexExt;
 use crate::proto::raft as wire;
 use crate::proto::raft::raft_server::Raft;
 use crate::raft::message::Message;
@@ -27,11 +28,12 @@ use crate::telemetry::log_detail::detail;
 use super::decode::{self, Decoder, Lane};
 use super::detour::Streamed;
 use super::log::Line;
+use super::occupancy::Hearing;
 use super::peer::Peer;
 use super::peers::Peers;
 use super::queue::Frames;
 use super::route::Dialled;
-use super::{Config, Delivery, Inbox, Snapshots, encode, metadata, snapshot};
+use super::{Config, Delivery, Inbox, Snapshots, TokenHash, encode, metadata, snapshot};
 
 /// A stream without a first frame is closed after this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,6 +48,7 @@ pub(crate) struct Service<I, S> {
 /// The peer that opened a stream or made a call.
 struct Caller {
     peer: Arc<Peer>,
+    process: TokenHash,
     decoder: Decoder,
 }
 
@@ -71,18 +74,26 @@ impl<I: Inbox, S> Service<I, S> {
         }
         let peer = self.peers.caller(route).map_err(refused)?;
         self.peers.set_reached();
-        let check = self.check(connection, metadata, &peer);
+        let (from, me) = (peer.id, self.peers.config.me);
+        let Some(process) = metadata::calling_process(metadata) else {
+            return Err(self.not_met(&peer));
+        };
+        let check = self.check(connection, metadata, &peer, process);
         if check == ClaimCheck::Unproven {
             peer.set_unproven();
         }
-        let (from, me) = (peer.id, self.peers.config.me);
         match decode::Error::of_check(check, from, me) {
             Ok(()) => {}
-            Err(error @ decode::Error::NotMet { .. }) => return Err(self.not_met(&peer, error)),
+            Err(decode::Error::NotMet { .. }) => return Err(self.not_met(&peer)),
             Err(error) => return Err(refused(error)),
         }
+        match peer.hearing(process, self.peers.now_us()) {
+            Hearing::Heard => {}
+            Hearing::Unverified => return Err(self.not_met(&peer)),
+            Hearing::Copy => return Err(self.answering(refused(decode::Error::Copy { from, me }))),
+        }
         let decoder = Decoder { cluster: self.peers.config.cluster, me, peer: from };
-        Ok(Caller { peer, decoder })
+        Ok(Caller { peer, process, decoder })
     }
 
     /// Checks the identity that the caller claims. Without credentials or an address token, the
@@ -92,8 +103,9 @@ impl<I: Inbox, S> Service<I, S> {
         connection: &PeerConnection,
         metadata: &MetadataMap,
         peer: &Peer,
+        process: TokenHash,
     ) -> ClaimCheck {
-        let claim = claim(connection, metadata, peer, &self.peers.config);
+        let claim = claim(connection, metadata, peer, process, &self.peers.config);
         if claim.is_proven {
             return self.inbox.verify_claim(&claim);
         }
@@ -140,7 +152,7 @@ impl<I: Inbox, S> Service<I, S> {
         metadata: &MetadataMap,
         route: Option<&wire::Route>,
     ) -> Result<Arc<Peer>, Status> {
-        let Caller { peer, decoder } = self.identify(connection, metadata, route)?;
+        let Caller { peer, decoder, .. } = self.identify(connection, metadata, route)?;
         if peer.addr().is_some() {
             return Ok(peer);
         }
@@ -148,13 +160,16 @@ impl<I: Inbox, S> Service<I, S> {
         Err(refused(&self.peers, connection.address, error))
     }
 
-    /// Refuses a caller that has not proven its member id yet, and dials that member. The response
-    /// contains this member's token hash, so that the caller can verify the return call.
-    fn not_met(&self, peer: &Peer, error: decode::Error) -> Status {
+    /// Refuses a caller that has not proven its member id yet, and dials that member.
+    fn not_met(&self, peer: &Peer) -> Status {
         peer.redial_now();
-        let mut status = Status::from(error);
-        self.peers.config.address_token.hash().add_to(status.metadata_mut());
-        status
+        self.answering(decode::Error::NotMet { from: peer.id, me: self.peers.config.me }.into())
+    }
+
+    /// Adds this member's token hash to a `refusal`, so that the caller can verify the return call.
+    fn answering(&self, mut refusal: Status) -> Status {
+        self.peers.config.address_token.hash().add_to(refusal.metadata_mut());
+        refusal
     }
 
     async fn deliver(&self, message: Message) {
@@ -175,6 +190,7 @@ impl<I: Inbox, S> Service<I, S> {
             sender: guard.sender,
             peers: Arc::clone(&self.peers),
             peer: Arc::clone(&guard.peer),
+            process: caller.process,
             inbox: self.inbox.clone(),
             decoder: caller.decoder,
         };
@@ -196,7 +212,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
         let (metadata, extensions, frame) = request.into_parts();
         let connection = connection_of(&extensions);
         let sender = connection.address;
-        let Caller { peer, decoder } =
+        let Caller { peer, decoder, .. } =
             self.identify(&connection, &metadata, frame.route.as_ref())?;
         let message =
             decoder.vote_request(&frame).map_err(|error| refused(&self.peers, sender, error))?;
@@ -241,7 +257,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
         let connection = connection_of(&extensions);
         let sender = connection.address;
         let header = first(&mut inbound).await?;
-        let Caller { peer, decoder } =
+        let Caller { peer, process, decoder } =
             self.identify(&connection, &metadata, header.route.as_ref())?;
         if !peer.may_send_snapshots() {
             let (from, me) = (peer.id, decoder.me);
@@ -255,6 +271,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
                 warn!(peer = peer.id.get(), why = status.message(), "snapshot not received");
             }
         })?;
+        check_still_heard(&peer, process, decoder.me)?;
         self.deliver(message).await;
         Ok(Response::new(wire::SnapshotReceipt {}))
     }
@@ -346,7 +363,13 @@ pub(super) fn connection_of(extensions: &Extensions) -> PeerConnection {
 }
 
 /// The identity that a caller claims, after its certificate was checked.
-fn claim(connection: &PeerConnection, metadata: &MetadataMap, peer: &Peer, own: &Config) -> Claim {
+fn claim(
+    connection: &PeerConnection,
+    metadata: &MetadataMap,
+    peer: &Peer,
+    process: TokenHash,
+    own: &Config,
+) -> Claim {
     // Credentials get copied with a member's settings. So they give no member's place to a process
     // that no peer has found at the member's address, or that remembers another directory here.
     let is_member = peer.addr().is_some();
@@ -357,8 +380,15 @@ fn claim(connection: &PeerConnection, metadata: &MetadataMap, peer: &Peer, own: 
         id: peer.id,
         directory: metadata::directory_id(metadata),
         is_member,
-        is_proven: has_credentials || peer.has_token(metadata),
+        is_proven: has_credentials || peer.occupancy.locked().is_occupant(process),
     }
+}
+
+/// Ends a stream of `process` if another process has answered at the peer's address since the
+/// stream was accepted.
+fn check_still_heard(peer: &Peer, process: TokenHash, me: NodeId) -> Result<(), decode::Error> {
+    let is_heard = peer.occupancy.locked().hears(process);
+    if is_heard { Ok(()) } else { Err(decode::Error::Copy { from: peer.id, me }) }
 }
 
 fn refused(peers: &Peers, sender: Sender, error: decode::Error) -> Status {
@@ -372,6 +402,7 @@ struct Reader<I> {
     sender: Sender,
     peers: Arc<Peers>,
     peer: Arc<Peer>,
+    process: TokenHash,
     inbox: I,
     decoder: Decoder,
 }
@@ -383,6 +414,7 @@ impl<I: Inbox> Reader<I> {
                 let gone = decode::Error::NotMember { from: self.peer.id, me: self.decoder.me };
                 return Err(refused(&self.peers, self.sender, gone));
             }
+            check_still_heard(&self.peer, self.process, self.decoder.me)?;
             if let Some(number) = frame.ping() {
                 // Enable loss reports for this peer only once a ping arrives. Before its first
                 // ping, the peer might drop this stream just because its second stream was refused.

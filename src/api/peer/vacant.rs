@@ -9,8 +9,8 @@ use tonic::service::Routes;
 
 use crate::net::address::HostPort;
 use crate::net::address_token::AddressToken;
+use crate::proto::VACANT_KEY;
 
-const LABEL: &str = "raft-vacant";
 const APPLICANT: &str = "applicant-";
 
 /// Builds the routes of the empty pod at `address`. Its label is that address.
@@ -34,12 +34,12 @@ pub(crate) fn is_applicant(label: &str) -> bool {
 
 fn routes(message: &str, label: &str) -> Routes {
     let mut status = Status::unavailable(message);
-    status.metadata_mut().insert(LABEL, label.parse().expect("a label is ASCII"));
+    status.metadata_mut().insert(VACANT_KEY, label.parse().expect("a label is ASCII"));
     let answer = move || std::future::ready(status.clone().into_http::<axum::body::Body>());
     Routes::from(axum::Router::new().fallback(answer))
 }
 
 /// The label, if `status` came from a vacant port.
 pub(crate) fn label_in(status: &Status) -> Option<&str> {
-    status.metadata().get(LABEL)?.to_str().ok()
+    status.metadata().get(VACANT_KEY)?.to_str().ok()
 }

@@ -99,6 +99,7 @@ impl<T: Replies> Engine<T> {
             contradicted_by: self.gate.contradicted_by,
             members: members.into_iter().filter_map(address).collect(),
             config: config.clone(),
+            config_index: raft.membership_index(),
             committed_config: raft.membership_at(committed.index).clone(),
             peers: self.membership.peers().clone(),
             acknowledged,

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::NodeId;
+use crate::raft::{Index, NodeId};
 use crate::testpoints::mutate;
 
 use super::report::{Answers, Report};
@@ -28,14 +28,18 @@ impl Clones {
     }
 
     /// Records a peer's answer from its listed address. Returns whether the answer proves that this
-    /// process is a clone.
-    pub(super) fn on_answer(&mut self, own: &Report, sender: &Report) -> bool {
+    /// process is a clone. `config_index` is that of this member's
+    /// [`LogView`](super::LogView::config_index).
+    pub(super) fn on_answer(&mut self, own: &Report, sender: &Report, config_index: Index) -> bool {
         let is_same_cluster = own.cluster_id == sender.cluster_id;
         if is_same_cluster && own.knows(sender) {
             let earlier =
                 self.answers.get(&sender.id).filter(|answers| answers.process == sender.process);
             let count = earlier.map_or(0, |earlier| earlier.count) + 1;
             self.answers.insert(sender.id, Answers { process: sender.process, count });
+        }
+        if is_same_cluster && has_missed_move(sender, own, config_index) {
+            return false;
         }
         let has_left = own.has_left(sender);
         mutate!(ForcedCopyGoesOn => let has_left = false);
@@ -58,4 +62,14 @@ impl Clones {
             }
         }
     }
+}
+
+/// Whether `peer` lists `member` at another address, and lacks the member's configuration. The
+/// process that such a peer reaches may be the member's old machine.
+///
+/// Example: member 1 moves while member 3 is down. Then member 3 and the old machine boot.
+fn has_missed_move(peer: &Report, member: &Report, config_index: Index) -> bool {
+    mutate!(OutdatedPeerHeeded => return false);
+    peer.members.get(&member.id) != member.members.get(&member.id)
+        && peer.committed.index < config_index
 }

@@ -70,7 +70,8 @@ impl Survey {
         let is_rival = self.rivals.on_report(&meeting, location, local.now_ms);
         self.note_addresses(&meeting, local.now_ms);
         let observed = Observations {
-            is_shadowed: meeting.is_at_listed_address() && self.clones.on_answer(&own, sender),
+            is_shadowed: meeting.is_at_listed_address()
+                && self.clones.on_answer(&own, sender, local.log.config_index),
             is_stranded: local.now_ms >= SETTLE_MS && own.is_starting && own.reached.is_empty(),
         };
         let relation = relation(&meeting, &self.settings, observed);

@@ -39,6 +39,8 @@ pub struct LogView {
     pub(crate) contradicted_by: Option<NodeId>,
     /// The configuration in force.
     pub config: Configuration,
+    /// An index at or before which `config` was appended.
+    pub(crate) config_index: Index,
     /// The configuration as of `committed`.
     pub committed_config: Configuration,
     /// The addresses of the other members, ignoring any locally configured address overrides.

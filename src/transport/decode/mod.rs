@@ -73,7 +73,7 @@ pub enum Error {
         /// This member.
         me: NodeId,
     },
-    /// The sender calls for the first time, and has not proven its identity yet.
+    /// The sending process calls for the first time, and has not proven its identity yet.
     #[error(
         "node {me} has not reached node {from} at its address yet, and cannot verify the caller's \
          identity: if this lasts, check RAFT_PEER_ADVERTISE of node {from}, and whether node {me} \
@@ -81,6 +81,19 @@ pub enum Error {
     )]
     NotMet {
         /// The id of the sender.
+        from: NodeId,
+        /// This member.
+        me: NodeId,
+    },
+    /// The sender has a member's data directory, but another process has answered at that member's
+    /// address.
+    #[error(
+        "the caller is a copy of node {from}: node {me} has found another process at the address \
+         of node {from}. Stop the old machine or the copy (\"A cloned directory\" in \
+         docs/recovery.md)"
+    )]
+    Copy {
+        /// The id that the sender claims.
         from: NodeId,
         /// This member.
         me: NodeId,
@@ -191,7 +204,9 @@ impl From<Error> for Status {
             | Error::NotMember { .. }
             | Error::Impostor { .. }
             | Error::Certificate(_) => Self::permission_denied(text),
-            Error::NotMet { .. } | Error::DirectoryUnrecorded { .. } => Self::unavailable(text),
+            Error::NotMet { .. } | Error::Copy { .. } | Error::DirectoryUnrecorded { .. } => {
+                Self::unavailable(text)
+            }
             Error::Misaddressed { .. } => Self::failed_precondition(text),
             Error::Missing(_)
             | Error::OutOfBounds { .. }

@@ -20,6 +20,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
+use crate::os::sync::MutexExt;
 use crate::os::timer::sleep_aligned;
 use crate::proto::raft as wire;
 use crate::proto::raft::raft_client::RaftClient;
@@ -34,10 +35,11 @@ use super::dial::{self, explain};
 use super::encode::{self, Call};
 use super::large_messages::PeerChannel;
 use super::log::{CLUSTER_HINT, Line};
+use super::occupancy::Answer;
 use super::peer::{Inputs, Peer};
 use super::peers::Peers;
 use super::route::Dialled;
-use super::{Delivery, Inbox, Snapshots, Work, metadata, snapshot};
+use super::{Delivery, Inbox, Snapshots, TokenHash, Work, metadata, snapshot};
 
 use redial::{Disconnect, End, Redial};
 
@@ -85,6 +87,8 @@ struct Outbound<I> {
 /// An open control connection.
 struct Control {
     client: RaftClient<PeerChannel>,
+    /// Who has accepted the connection.
+    answer: Answer<TokenHash>,
     beat_replies: Streaming<wire::AppendReply>,
     forward_replies: Streaming<wire::ForwardReply>,
 }
@@ -124,11 +128,14 @@ impl<I: Inbox> Outbound<I> {
         calls: &mut mpsc::Receiver<Call>,
         waiting: &mut Waiting,
     ) -> End {
+        let asked_us = self.peers.now_us();
         let opened = tokio::select! {
             biased;
             opened = self.open_control() => opened,
             never = keep_latest(calls, waiting) => match never {},
         };
+        let answer = opened.as_ref().map_or_else(End::answer, |control| control.answer);
+        self.peer.occupancy.locked().on_answer(answer, asked_us);
         let end = match opened {
             Ok(control) => {
                 let began = Instant::now();
@@ -148,8 +155,8 @@ impl<I: Inbox> Outbound<I> {
                 let silence_max = self.peers.config.silence_max();
                 let why = tokio::select! {
                     biased;
-                    why = self.read(control.beat_replies) => why,
-                    why = self.read(control.forward_replies) => why,
+                    why = self.read(control.beat_replies, Some(answer)) => why,
+                    why = self.read(control.forward_replies, None) => why,
                     why = self.peer.contact.silence_of(&self.frames, silence_max) => {
                         Disconnect::Failed(why)
                     }
@@ -207,9 +214,10 @@ impl<I: Inbox> Outbound<I> {
         let streams =
             async { tokio::try_join!(client.append_entries(beats), second.forward(forwards)) };
         let (beat_replies, forward_replies) = self.await_headers(streams).await?;
-        self.check_directory(beat_replies.metadata(), known)?;
+        self.check_directory(beat_replies.metadata())?;
         Ok(Control {
             client,
+            answer: metadata::answer(beat_replies.metadata()),
             beat_replies: beat_replies.into_inner(),
             forward_replies: forward_replies.into_inner(),
         })
@@ -235,20 +243,22 @@ impl<I: Inbox> Outbound<I> {
         match tokio::time::timeout(timeout, heads).await {
             Ok(Ok(opened)) => Ok(opened),
             Ok(Err(status)) => {
-                if self.peer.learn_token(status.metadata()) {
-                    return Err(End::NotMet(explain(&status)));
+                let answer = metadata::answer(status.metadata());
+                if let Answer::Member(process) = answer {
+                    return Err(End::NotMet { process, why: explain(&status) });
                 }
                 if let Some(why) = metadata::rejected(&status) {
                     self.inbox.deliver(Delivery::Rejected { by: self.peer.id, why }).await;
                 } else if status.code() == Code::PermissionDenied
                     && status.message().contains("cluster")
                 {
-                    return Err(End::Refused(format!("{}; {CLUSTER_HINT}", explain(&status))));
+                    let why = format!("{}; {CLUSTER_HINT}", explain(&status));
+                    return Err(End::Refused { answer, why });
                 }
                 // A status with a source was made here, from an error of the connection.
                 let is_answer = std::error::Error::source(&status).is_none();
                 Err(if is_answer {
-                    End::Refused(explain(&status))
+                    End::Refused { answer, why: explain(&status) }
                 } else {
                     explain(&status).into()
                 })
@@ -258,32 +268,26 @@ impl<I: Inbox> Outbound<I> {
     }
 
     /// Reads the metadata of a response, and checks that the peer has the data directory recorded
-    /// for its id. `known` is the directory id that the call sent.
-    fn check_directory(
-        &self,
-        metadata: &MetadataMap,
-        known: Option<DirectoryId>,
-    ) -> Result<(), String> {
-        self.peer.learn_token(metadata);
+    /// for its id.
+    fn check_directory(&self, metadata: &MetadataMap) -> Result<(), End> {
         let (from, me) = (self.peer.id, self.peers.config.me);
         let directory = metadata::directory_id(metadata);
-        // A peer of the previous release names no directory to a caller that it does not know. If
-        // an id is recorded, the peer must echo it: a missing echo means that the peer has lost its
-        // data directory.
-        if directory.is_none() && known.is_none() {
-            return Ok(());
-        }
         // The peer's identity counts as proven, because this member dialled the peer's address.
         let claim = Claim { id: from, directory, is_member: true, is_proven: true };
         let check = self.inbox.verify_claim(&claim);
         Error::of_check(check, from, me).map_err(|error| {
             self.peers.counters.refused.add();
-            error.to_string()
+            End::Refused { answer: metadata::answer(metadata), why: error.to_string() }
         })
     }
 
     /// Passes the replies on a stream to the inbox until the stream ends. Returns the reason.
-    async fn read<F: Streamed>(&self, mut stream: Streaming<F>) -> Disconnect {
+    /// On the stream that carries pongs, `pongs_from` says who sends them.
+    async fn read<F: Streamed>(
+        &self,
+        mut stream: Streaming<F>,
+        pongs_from: Option<Answer<TokenHash>>,
+    ) -> Disconnect {
         loop {
             let frame = match stream.message().await {
                 Ok(Some(frame)) => frame,
@@ -292,9 +296,10 @@ impl<I: Inbox> Outbound<I> {
             };
             self.frames.fetch_add(1, Ordering::Relaxed);
             let now_us = self.peers.now_us();
-            if let Some(number) = frame.pong() {
+            if let Some((asked_us, answer)) = frame.pong().zip(pongs_from) {
                 self.peer.contact.ping_came(now_us);
-                let took = now_us.saturating_sub(number);
+                self.peer.occupancy.locked().on_answer(answer, asked_us);
+                let took = now_us.saturating_sub(asked_us);
                 self.inbox.round_trip(self.peer.id, Duration::from_micros(took));
                 continue;
             }
@@ -348,8 +353,8 @@ impl<I: Inbox> Outbound<I> {
             tokio::select! {
                 biased;
                 vote = first_done(&mut in_flight), if !in_flight.is_empty() => {
-                    if let Some((message, metadata, known)) = vote
-                        && self.check_directory(&metadata, known).is_ok()
+                    if let Some((message, metadata)) = vote
+                        && self.check_directory(&metadata).is_ok()
                     {
                         self.peers.counters.received.add();
                         self.inbox.deliver(Delivery::Message(message)).await;
@@ -381,7 +386,7 @@ impl<I: Inbox> Outbound<I> {
                     self.peer.set_bulk_connected(true);
                     let why = tokio::select! {
                         biased;
-                        why = self.read(replies) => why,
+                        why = self.read(replies, None) => why,
                         why = self.peer.contact.silence(self.peers.config.silence_max()) => {
                             Disconnect::Failed(why)
                         }
@@ -410,7 +415,7 @@ impl<I: Inbox> Outbound<I> {
         let known = self.inbox.known_directory(peer.id);
         let appends = self.opening(appends, known);
         let replies = self.await_headers(client.append_entries(appends)).await?;
-        self.check_directory(replies.metadata(), known)?;
+        self.check_directory(replies.metadata())?;
         Ok(replies.into_inner())
     }
 
@@ -450,11 +455,10 @@ async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) ->
     }
 }
 
-/// The result of a vote call: the peer's reply, the response metadata, and the data directory id on
-/// record for the peer when the call was sent. `None` if the call failed or has no reply for the
-/// Raft core.
-type Answer = Option<(Message, MetadataMap, Option<DirectoryId>)>;
-type CallInFlight = Pin<Box<dyn Future<Output = Answer> + Send>>;
+/// The result of a vote call: the peer's reply, and the response metadata. `None` if the call
+/// failed or has no reply for the Raft core.
+type Reply = Option<(Message, MetadataMap)>;
+type CallInFlight = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
 /// Sends one vote request or `TimeoutNow` to the peer, and returns any reply for the Raft core.
 async fn make_call(
@@ -463,7 +467,7 @@ async fn make_call(
     call: Call,
     known: Option<DirectoryId>,
     peers: Arc<Peers>,
-) -> Answer {
+) -> Reply {
     let timeout = peers.config.vote_timeout;
     let answer = async {
         match call {
@@ -471,7 +475,7 @@ async fn make_call(
                 let mut request = peers.signed_to(frame, known);
                 request.set_timeout(timeout);
                 let (metadata, reply, _) = client.request_vote(request).await?.into_parts();
-                Ok(Some((decoder.vote_reply(&reply)?, metadata, known)))
+                Ok(Some((decoder.vote_reply(&reply)?, metadata)))
             }
             Call::TimeoutNow(frame) => {
                 client.timeout_now(peers.signed(frame)).await?;
@@ -490,7 +494,7 @@ async fn make_call(
 }
 
 /// Waits until one of `calls` ends, removes it, and returns its reply.
-async fn first_done(calls: &mut Vec<CallInFlight>) -> Answer {
+async fn first_done(calls: &mut Vec<CallInFlight>) -> Reply {
     poll_fn(|cx| {
         for at in 0..calls.len() {
             if let Poll::Ready(answer) = calls[at].as_mut().poll(cx) {

@@ -9,8 +9,10 @@ use tracing::{debug, info};
 use crate::net::backoff::Backoff;
 use crate::net::dial::{ConnectionFailure, FailureKind};
 use crate::telemetry::condition_log::REPEAT_INTERVAL;
+use crate::transport::TokenHash;
 use crate::transport::decode::Lane;
 use crate::transport::log::{ADDRESS_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT};
+use crate::transport::occupancy::Answer;
 use crate::transport::peer::Peer;
 use crate::transport::peers::Peers;
 
@@ -39,13 +41,24 @@ pub(super) enum Disconnect {
 pub(super) enum End {
     /// The connection failed.
     NotReached(ConnectionFailure),
-    /// The peer answered, and refused the session.
-    Refused(String),
+    /// A process answered, and one side refused the other.
+    Refused { answer: Answer<TokenHash>, why: String },
     /// The peer refused the session, because it has not verified this member's address yet. The
     /// peer now dials this member to do so.
-    NotMet(String),
+    NotMet { process: TokenHash, why: String },
     /// The session was established, and broke after `lived`.
     Broke { why: Disconnect, lived: Duration },
+}
+
+impl End {
+    /// What the attempt to open a session has found at the peer's address.
+    pub(super) fn answer(&self) -> Answer<TokenHash> {
+        match self {
+            Self::Refused { answer, .. } => *answer,
+            Self::NotMet { process, .. } => Answer::Member(*process),
+            Self::NotReached(_) | Self::Broke { .. } => Answer::Nobody,
+        }
+    }
 }
 
 impl From<String> for End {
@@ -143,11 +156,11 @@ impl<'a> Redial<'a> {
                 };
                 self.not_reached(obstacle, failure.text, hint);
             }
-            End::Refused(why) => {
+            End::Refused { why, .. } => {
                 self.unmet_since = None;
                 self.not_reached(Obstacle::Refusal, why, None);
             }
-            End::NotMet(why) => {
+            End::NotMet { why, .. } => {
                 let since = *self.unmet_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > FIRST_CONTACT {
                     self.not_reached(Obstacle::Refusal, why, Some(OWN_ADDRESS_HINT));

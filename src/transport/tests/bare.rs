@@ -57,13 +57,22 @@ pub(super) fn hello(cluster: u64, from: u64, to: u64) -> wire::AppendRequest {
     append_hello(route(cluster, node(from), node(to)), Lane::Bulk)
 }
 
+/// Starts member 1, and a client that it hears as member 2, at whose address nothing listens.
+fn dialled_by_bare_client(store: Store) -> (Member, Bare) {
+    let both = listeners(2);
+    let (peers, listener) = (table(&both), both.into_iter().next().unwrap());
+    let node1 = Member::start_with(trusting(1), listener, &peers, store);
+    let mut bare = node1.runtime.block_on(Bare::to(&node1, config(2)));
+    until("the client is heard", || {
+        node1.runtime.block_on(bare.open(vec![hello(CLUSTER, 2, 1)])).is_ok()
+    });
+    (node1, bare)
+}
+
 #[test]
 fn frames_of_other_clusters_and_of_removed_members_are_refused() {
-    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[node1.try_clone().unwrap(), node2]);
-    let mut node1 = Member::start_with(trusting(1), node1, &peers, Store::default());
+    let (mut node1, mut bare) = dialled_by_bare_client(Store::default());
     let handle = node1.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&node1, config(2)));
     let mut refusal = |frames| handle.block_on(bare.stream(frames)).expect_err("it is refused");
 
     let refused = refusal(vec![hello(0xBAD, 2, 1)]);
@@ -101,7 +110,7 @@ fn peer_is_reported_lost_when_the_stream_for_log_entries_breaks() {
     let (mut node1, node2) = pair([Store::default(), Store::default()]);
     // Open a second bulk stream as node 1, which replaces node 1's real bulk stream.
     let handle = node2.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&node2, config(1)));
+    let mut bare = handle.block_on(Bare::to(&node2, node1.transport.peers.config.clone()));
     let replacement = handle.spawn(async move { bare.stream(vec![hello(CLUSTER, 1, 2)]).await });
     assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
     assert!(node1.transport.connected(node(2)), "the control connection stays open");
@@ -110,12 +119,9 @@ fn peer_is_reported_lost_when_the_stream_for_log_entries_breaks() {
 
 #[test]
 fn a_snapshot_cut_short_or_damaged_is_not_installed() {
-    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[node1.try_clone().unwrap(), node2]);
     let store = Store::default();
-    let mut node1 = Member::start_with(trusting(1), node1, &peers, store.clone());
+    let (mut node1, mut bare) = dialled_by_bare_client(store.clone());
     let handle = node1.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&node1, config(2)));
     let frame = |body| wire::SnapshotFrame {
         route: Some(route(CLUSTER, node(2), node(1))),
         body: Some(body),
@@ -136,7 +142,8 @@ fn a_snapshot_cut_short_or_damaged_is_not_installed() {
         (vec![header(), header()], Code::InvalidArgument),
     ] {
         store.written.store(0, Ordering::SeqCst);
-        let sent = bare.client.install_snapshot(tokio_stream::iter(frames));
+        let request = metadata::signed(tokio_stream::iter(frames), &bare.config);
+        let sent = bare.client.install_snapshot(request);
         let refused = handle.block_on(sent).expect_err("it is refused");
         assert_eq!(refused.code(), code, "{refused:?}");
     }

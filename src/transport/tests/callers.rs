@@ -144,19 +144,72 @@ fn peer_that_only_dials_is_accepted_if_it_knows_the_directory_of_a_member() {
             let node1 = Member::start_with(settings(1), node1, &peers, Store::default());
             let _node2 = Member::start_with(settings(2), node2, &peers, Store::default());
             until("member 1 has met member 2", || node1.transport.connected(node(2)));
-            let mut request =
-                metadata::signed(tokio_stream::once(hello(CLUSTER, 3, 1)), &settings(3));
-            metadata::add_receiver_directory(request.metadata_mut(), receiver);
-            let shown = of_member.map(|directory| (node(2), directory));
-            metadata::add_met_directories(request.metadata_mut(), shown.into_iter());
-            if is_unreached {
-                metadata::add_unreached(request.metadata_mut());
-            }
-            let call =
-                async { Bare::to(&node1, settings(3)).await.client.append_entries(request).await };
-            assert_eq!(node1.runtime.block_on(call).is_ok(), is_accepted, "{case}");
+            let caller = settings(3);
+            let is_call_accepted = || {
+                let mut request =
+                    metadata::signed(tokio_stream::once(hello(CLUSTER, 3, 1)), &caller);
+                metadata::add_receiver_directory(request.metadata_mut(), receiver);
+                let shown = of_member.map(|directory| (node(2), directory));
+                metadata::add_met_directories(request.metadata_mut(), shown.into_iter());
+                if is_unreached {
+                    metadata::add_unreached(request.metadata_mut());
+                }
+                let call = async {
+                    Bare::to(&node1, settings(3)).await.client.append_entries(request).await
+                };
+                node1.runtime.block_on(call).is_ok()
+            };
+            assert!(!is_call_accepted(), "member 1 has not called member 3 since: {case}");
+            let failed = || node1.transport.counters().dials_failed;
+            let before = failed();
+            until("member 1 has called member 3", || failed() > before + 5);
+            assert_eq!(is_call_accepted(), is_accepted, "{case}");
         }
     }
+}
+
+/// Starts a process with the directory id of member 2, at an address that member 1 does not list.
+fn copy_of_member_2(node1: &Member) -> Member {
+    let peers = [(node(1), node1.addr.to_string())];
+    Member::start(2, listeners(1).remove(0), &peers, Store::default())
+}
+
+#[test]
+fn copy_is_refused_while_the_original_answers_and_while_it_restarts() {
+    let (mut node1, node2) = pair([Store::default(), Store::default()]);
+    let copy = copy_of_member_2(&node1);
+    until("member 1 knows it for a copy", || node1.transport.counters().refused > 0);
+    let addr = node2.kill();
+    assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
+    let dials = |member: &Member| member.transport.counters().dials;
+    for member in [&node1, &copy] {
+        let before = dials(member);
+        until("both dial again and again", || dials(member) > before + 4);
+    }
+    assert!(!copy.transport.connected(node(1)));
+    let peers = [(node(1), node1.addr.to_string())];
+    let node2 = Member::start(2, listen_again(addr), &peers, Store::default());
+    node2.send_until_received(&mut node1, &beat(1));
+}
+
+#[test]
+fn process_at_another_address_is_heard_until_the_listed_address_answers() {
+    let (mut node1, addr) = survivor();
+    let moved = copy_of_member_2(&node1);
+    moved.send_until_received(&mut node1, &beat(1));
+    let _original = Member::start(2, listen_again(addr), &[], Store::default());
+    until("its streams have ended", || !moved.transport.connected(node(1)));
+}
+
+/// An operator runs `etcdctl member update` before the move, and the new machine is still off.
+#[test]
+fn running_member_is_heard_after_its_listed_address_has_changed() {
+    let patient = |id| Config { dial_timeout: 10 * TIMEOUT, ..config(id) };
+    let (node1, node2) = pair_with(patient, [Store::default(), Store::default()]);
+    let connections = || node2.transport.peers.peer(node(1)).unwrap().epoch.load(Ordering::Relaxed);
+    let (silent, before) = (listeners(2), connections());
+    node1.transport.update_peers(table(&silent));
+    until("member 2 is accepted again", || connections() > before);
 }
 
 #[test]
