@@ -8,7 +8,7 @@ use libtest_mimic::Failed;
 use raft_node::testpoints::{self, Mutant};
 
 use crate::starts::{
-    declared_size, lineage, meetings, operator, outsiders, pace, pods, scenarios, snapshots,
+    declared_size, lineage, meetings, moves, operator, outsiders, pace, pods, scenarios, snapshots,
     witnesses,
 };
 use crate::{archive, catch_up, hostile, space, versions};
@@ -100,6 +100,8 @@ const TRIALS: &[(Mutant, Trial)] = &[
         outsiders::mistyped_addresses_that_reach_another_cluster_fence_nobody,
     ),
     (Mutant::CallerHeeded, witnesses::no_report_of_a_caller_stops_a_member_with_data),
+    (Mutant::CopyHeard, moves::old_machines_of_a_move_stop_themselves_and_nobody_else),
+    (Mutant::OutdatedPeerHeeded, moves::peer_that_has_missed_a_move_stops_no_moved_member),
     (Mutant::DrillJoins, witnesses::restore_drill_with_a_joiners_settings_stays_out_of_the_cluster),
     (Mutant::FamilyIgnored, outsiders::old_member_serves_no_data_after_a_restore_with_a_new_token),
     (

@@ -33,7 +33,7 @@ impl World {
 
     /// Finds a host that is still starting, listens at `address`, and is reachable from host
     /// `from`. Returns it with the state that it shows on its peer port.
-    fn reach_start(&self, from: usize, address: &str) -> Option<(usize, Shown)> {
+    pub(super) fn reach_start(&self, from: usize, address: &str) -> Option<(usize, Shown)> {
         let hosts = self.hosts.iter().enumerate();
         let mut reached =
             hosts.filter(|(to, host)| host.listens == address && !self.is_cut(from, *to));

@@ -6,8 +6,9 @@
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one scenario
 //! for each rule, and [`meetings`] for each row of the manual's table. [`witnesses`] tries
-//! forged reports and old machines. [`random`] combines faults in one cluster, and [`two_clusters`]
-//! in two. [`pods`] covers the lifecycle of a `StatefulSet`.
+//! forged reports and old machines, and [`moves`] the machines that members have left. [`random`]
+//! combines faults in one cluster, and [`two_clusters`] in two. [`pods`] covers the lifecycle of a
+//! `StatefulSet`.
 //!
 //! The simulated [`operator`] mixes all of these at random, with [`etcd`] on the same volumes, and
 //! then follows the remedies in the members' error messages. It follows the numbered steps for a
@@ -30,6 +31,7 @@ mod ledger;
 pub mod lineage;
 mod machine;
 pub mod meetings;
+pub mod moves;
 mod network;
 pub mod operator;
 pub mod outsiders;
@@ -123,6 +125,9 @@ const SHORT: &[NamedTest] = &trials![
     witnesses::no_directory_at_an_unlisted_address_stops_a_member_with_data,
     witnesses::clusters_that_only_get_calls_from_their_rival_go_on_and_report_it,
     witnesses::restore_drill_with_a_joiners_settings_stays_out_of_the_cluster,
+    moves::old_machines_of_a_move_stop_themselves_and_nobody_else,
+    moves::member_at_an_unlisted_address_is_heard_while_its_old_machine_is_off,
+    moves::peer_that_has_missed_a_move_stops_no_moved_member,
     meetings::members_stop_as_the_table_in_the_manual_says,
     operator::simulated_procedures_have_as_many_steps_as_the_manual,
     operator::start_survives_a_power_cut_at_every_operation,

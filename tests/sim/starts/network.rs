@@ -1,9 +1,11 @@
 //! Connections, messages and surveys between the hosts.
 
 use raft_node::node::Event;
-use raft_node::node::survey::{Due, Finding, Report, ReportSource};
+use raft_node::node::survey::{Due, Finding, Report, ReportSource, Settings};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{Body, Index, Message, NodeId};
+use raft_node::start::round::Shown;
+use raft_node::transport::occupancy::{Answer, Hearing};
 
 use super::machine::process::{LATEST, Process, Reporter, TICK_MS};
 use super::store::{self, SOUND};
@@ -17,45 +19,78 @@ impl World {
         (!self.is_cut(from, to)).then_some(to)
     }
 
-    /// Dials each peer to which host `at` has no outgoing connection, with the handshake checks of
-    /// the production transport.
+    /// Dials each peer to which host `at` has no outgoing connection. An open connection answers
+    /// like a ping.
     pub(super) fn dial(&mut self, at: usize) {
-        let own_id = self.hosts[at].id;
-        let directory = self.process(at).directories.own();
         for (peer, address) in self.process(at).table.peers.clone() {
-            let Some(to) = self.reach(at, &address) else { continue };
-            if self.connections.contains(&(at, to)) {
-                continue;
-            }
-            let cluster_id = self.process(at).settings.cluster_id;
-            let listens = self.hosts[at].listens.clone();
-            let target = &self.process(to).settings;
-            if (target.cluster_id, target.id) != (cluster_id, peer) {
-                continue;
-            }
-            let target = self.process_mut(to);
-            // The caller proves its id only if it listens at the address that the target has for
-            // that id. The real handshake checks this by sending a token to that address.
-            let is_proven = target.table.peers.get(&own_id) == Some(&listens);
-            let is_member = target.table.peers.contains_key(&own_id);
-            let peer_directory = target.directories.own();
-            let claim = Claim { id: own_id, directory: Some(directory), is_member, is_proven };
-            let check = target.directories.verify(&claim).expect("a sound disk");
-            let is_refused = matches!(check, ClaimCheck::Other | ClaimCheck::Unproven);
-            if is_refused || target.table.removed.contains(&own_id) {
-                continue;
-            }
-            let caller = self.process_mut(at);
-            let known = caller.directories.known(peer);
-            let directory = (check == ClaimCheck::Current || known == Some(peer_directory))
-                .then_some(peer_directory);
-            let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
-            if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
-                caller.survey.on_connection(peer, true);
-                caller.engine.handle(Event::PeerReached { peer, address });
-                self.connections.push((at, to));
-            }
+            let (now, answer) = (self.now, self.handshake(at, peer, address));
+            let occupancy = self.process_mut(at).occupancies.entry(peer).or_default();
+            occupancy.on_answer(answer, now);
         }
+        let is_unheard = |(dialler, acceptor): &&(usize, usize)| {
+            let is_heard = || {
+                let caller = &self.process(*dialler).settings;
+                self.process(at).occupancies[&caller.id].hears(caller.process)
+            };
+            *acceptor == at && !is_heard()
+        };
+        let unheard = self.connections.iter().filter(is_unheard).map(|(dialler, _)| *dialler);
+        for dialler in Vec::from_iter(unheard) {
+            self.disconnect(|a, b| (a, b) == (dialler, at));
+        }
+    }
+
+    /// Connects host `at` to `peer` at `address`, with the checks of the production transport.
+    fn handshake(&mut self, at: usize, peer: NodeId, address: String) -> Answer<u64> {
+        let Some(to) = self.reach(at, &address) else {
+            return match self.reach_start(at, &address) {
+                Some((_, Shown::EmptyPod | Shown::Applicant(_))) => Answer::Vacant,
+                Some(_) | None => Answer::Nobody,
+            };
+        };
+        let Settings { id: own_id, cluster_id, process, .. } = self.process(at).settings;
+        let target = &self.process(to).settings;
+        if (target.cluster_id, target.id) != (cluster_id, peer) {
+            return Answer::Nobody;
+        }
+        let answer = Answer::Member(target.process);
+        if self.connections.contains(&(at, to)) {
+            return answer;
+        }
+        let (directory, listens) =
+            (self.process(at).directories.own(), self.hosts[at].listens.clone());
+        let (now, target) = (self.now, self.process_mut(to));
+        // The caller proves its id only if it listens at the address that the target has for that
+        // id. The real handshake checks this by sending a token to that address.
+        let is_proven = target.table.peers.get(&own_id) == Some(&listens);
+        let is_member = target.table.peers.contains_key(&own_id);
+        let peer_directory = target.directories.own();
+        let claim = Claim { id: own_id, directory: Some(directory), is_member, is_proven };
+        let check = target.directories.verify(&claim).expect("a sound disk");
+        if check == ClaimCheck::Other || target.table.removed.contains(&own_id) {
+            return Answer::Nobody;
+        }
+        if check == ClaimCheck::Unproven {
+            return answer;
+        }
+        let occupancy = target.occupancies.entry(own_id).or_default();
+        if !is_member {
+            occupancy.on_unlisted_call(process, now);
+        }
+        if occupancy.on_call(process, now) != Hearing::Heard {
+            return answer;
+        }
+        let caller = self.process_mut(at);
+        let known = caller.directories.known(peer);
+        let directory = (check == ClaimCheck::Current || known == Some(peer_directory))
+            .then_some(peer_directory);
+        let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
+        if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
+            caller.survey.on_connection(peer, true);
+            caller.engine.handle(Event::PeerReached { peer, address });
+            self.connections.push((at, to));
+        }
+        answer
     }
 
     /// The host at the other end of the newest connection between `at` and a process of `peer`.

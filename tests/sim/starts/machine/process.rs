@@ -15,6 +15,7 @@ use raft_node::start::import::{EtcdFiles, Outcome};
 use raft_node::start::round::Token;
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{PeerDirectories, SnapshotStore, Wal};
+use raft_node::transport::occupancy::Occupancy;
 
 use crate::member::process::CallId;
 use crate::starts::store::{self, SOUND, Write, Writes};
@@ -43,6 +44,8 @@ pub struct Output {
 pub struct Process {
     pub engine: Engine<CallId>,
     pub directories: PeerDirectories<SimDisk>,
+    /// Which process is heard as each peer. The survey's process id identifies a process.
+    pub occupancies: BTreeMap<NodeId, Occupancy<u64>>,
     pub survey: Survey,
     pub applicants: Applicants,
     pub participation: Participation,
@@ -122,6 +125,7 @@ impl Process {
         let engine = Engine::new(config, restored, latest_snapshot, 0).waiting();
         Self {
             survey: Survey::new(settings.clone(), &engine.view(LATEST)),
+            occupancies: BTreeMap::new(),
             applicants: Applicants::default(),
             participation: Participation::Waiting,
             table: PeerTable::default(),

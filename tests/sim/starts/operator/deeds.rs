@@ -54,6 +54,7 @@ enum Deed {
     CopyClaims,
     CopySettings,
     BootOldMachine,
+    MoveMachines,
     LeaveRestoreSet,
     RestoreWithFastClock,
     ReinstallFirstMember,
@@ -62,8 +63,8 @@ enum Deed {
 use Deed::{
     Add, BootOldMachine, ChangeAddresses, CopyClaims, CopySettings, Damage, ForceElsewhere,
     GrowByPeers, Idle, LeaveRestoreSet, LoseDisks, LoseMachine, LoseSite, Migrate, MoveClaims,
-    RebuildOldest, ReinstallFirstMember, Remove, RemoveFromEtcd, Replace, Restart, Restore,
-    RestoreOne, RestoreWithFastClock, ReturnMachines, Revert, RollBackAll, RollBackOne,
+    MoveMachines, RebuildOldest, ReinstallFirstMember, Remove, RemoveFromEtcd, Replace, Restart,
+    Restore, RestoreOne, RestoreWithFastClock, ReturnMachines, Revert, RollBackAll, RollBackOne,
     RunEtcdsImage, SaveBackup, Stop, TakeSnapshots,
 };
 
@@ -73,6 +74,7 @@ impl Operator {
             let mistakes = [
                 CopySettings,
                 BootOldMachine,
+                MoveMachines,
                 LeaveRestoreSet,
                 RestoreWithFastClock,
                 ReinstallFirstMember,
@@ -193,12 +195,13 @@ impl Operator {
             CopyClaims => self.copy_claims()?,
             CopySettings if self.is_healthy() => self.copy_settings(host)?,
             BootOldMachine if self.is_healthy() => self.boot_old_machine(host)?,
+            MoveMachines if self.is_healthy() => self.move_machines(&some)?,
             LeaveRestoreSet if self.is_healthy() => self.leave_restore_set(&some)?,
             RestoreWithFastClock if self.is_healthy() => self.restore_with_fast_clock(host)?,
             ReinstallFirstMember if self.is_healthy() => self.reinstall_first_member()?,
-            CopySettings | BootOldMachine | LeaveRestoreSet | RestoreWithFastClock
-            | ReinstallFirstMember | LoseMachine | Damage | Revert | Replace | Restore
-            | RestoreOne | RollBackOne | RollBackAll | ChangeAddresses => {}
+            CopySettings | BootOldMachine | MoveMachines | LeaveRestoreSet
+            | RestoreWithFastClock | ReinstallFirstMember | LoseMachine | Damage | Revert
+            | Replace | Restore | RestoreOne | RollBackOne | RollBackAll | ChangeAddresses => {}
         }
         Ok(())
     }

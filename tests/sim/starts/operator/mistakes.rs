@@ -13,7 +13,7 @@ use std::time::Duration;
 use libtest_mimic::Failed;
 use raft_node::node::survey::RestoreOutcome;
 
-use crate::starts::machine::env::Bump;
+use crate::starts::machine::env::{Bump, Deployment};
 use crate::starts::machine::process::LATEST;
 use crate::starts::scenarios::ensure;
 use crate::starts::world::Color;
@@ -71,6 +71,23 @@ impl Operator {
         let is_harmless = self.world.stops[stops..].iter().all(|(host, _)| !hosts.contains(host));
         ensure(is_harmless, "14: a machine of an earlier trial stops a member")?;
         self.retire(old);
+        Ok(())
+    }
+
+    /// Moves `some` hosts to new machines with their disks. Later the old machines boot, which must
+    /// do no harm (invariant 15 in [`moves`](crate::starts::moves)).
+    pub(super) fn move_machines(&mut self, some: &[usize]) -> Result<(), Failed> {
+        let live = self.hosts();
+        if self.deployment != Deployment::Variables || live.len() < 2 {
+            return Ok(());
+        }
+        let old = Vec::from_iter(some.iter().map(|at| self.world.move_machine(*at)));
+        self.world.finish_move(some, &live)?;
+        self.world.boot_apart(&old, &live);
+        self.world.expose(&old, &live)?;
+        for at in old {
+            self.retire(at);
+        }
         Ok(())
     }
 

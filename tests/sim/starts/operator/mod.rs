@@ -125,6 +125,7 @@ pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Fai
         (Mutant::HangingCallsUnheard, ": 13: "),
         (Mutant::FastClockFollowed, "goes back"),
         (Mutant::CallerHeeded, ": 14: "),
+        (Mutant::CopyHeard, ": 15: "),
     ] {
         testpoints::set_mutant(Some(mutant));
         let found = (0..MUTANT_SEEDS)
