@@ -406,6 +406,7 @@ instruments! {
         HangingCallsUnheard = "a sole initial member forms a cluster while its peers' calls hang",
         ClaimedAddressTrusted = "an applicant is rebuilt although it runs at another address",
         OldVotersCounted = "a rolled-back member judges the quorum by its old log alone",
+        FounderGrows = "a cluster grows from a member that could form a new cluster alone",
         CopyHeard = "a copy is heard as a member while the original answers at its address",
         OutdatedPeerHeeded = "a moved member stops for a peer that finds its old machine",
     }

@@ -94,6 +94,8 @@ pub(crate) enum NotRegistered {
     /// The listed members have lost their data since the rejoining node last saw them, and the
     /// cluster has not noticed. The rejoining node might therefore hold the only copy.
     MembersEmptied(Vec<NodeId>),
+    /// The only member could form a new cluster alone.
+    FounderFormsAlone,
     /// The cluster already has the maximum number of replicas.
     TooManyReplicas,
     /// The membership could not be read or changed.
@@ -153,6 +155,9 @@ impl<S> Membership<S> {
             if self.list().iter().any(|member| member.peer_addr == *address) {
                 return Err(Error::PeerUrlsExist);
             }
+            if self.refuses_growth(&config) {
+                return Err(Error::FounderFormsAlone);
+            }
             let staying =
                 config.learners.len() - config.promoting.len() - config.replicas().count();
             if role == TargetRole::Learner && staying >= LEARNERS_MAX {
@@ -165,6 +170,11 @@ impl<S> Membership<S> {
                 outcome => return outcome.map(|()| id),
             }
         }
+    }
+
+    /// Whether this member is the only one, and has settings that are unsafe beside other members.
+    fn refuses_growth(&self, config: &Configuration) -> bool {
+        config.members().len() == 1 && self.handle.conditions().refuses_growth
     }
 
     /// Removes a member.
@@ -251,6 +261,9 @@ impl<S> Membership<S> {
             }
             if new_member == NewMember::Refused {
                 return Err(NotRegistered::NotAdded);
+            }
+            if self.refuses_growth(&config) {
+                return Err(NotRegistered::FounderFormsAlone);
             }
             match self.change_when_ready(changes(&config)?).await {
                 Err(RequestError::Change(ChangeError::Exists | ChangeError::TooMany))

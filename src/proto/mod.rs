@@ -76,6 +76,10 @@ pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
 /// The metadata key that marks the refusal of an applicant which does not answer at its address.
 pub(crate) const NOT_AT_ADDRESS_KEY: &str = "raft-not-at-address";
 
+/// The metadata key that marks the refusal of a new member by a sole member which could form a new
+/// cluster alone.
+pub(crate) const FORMS_ALONE_KEY: &str = "raft-forms-alone";
+
 /// The metadata key that marks the refusals of a process which is no member yet. Its value tells
 /// the caller which process has answered.
 pub(crate) const VACANT_KEY: &str = "raft-vacant";

@@ -60,6 +60,8 @@ pub enum Why {
     NotAdded,
     /// Like `NotAdded`, but root's password would do too.
     NoRootPassword,
+    /// The cluster's only member could form a new cluster alone.
+    FounderFormsAlone,
     /// The member with this id already has the requested address.
     AddressInUse(NodeId),
     /// Any other permanent refusal. The text says what to do.

@@ -37,6 +37,7 @@ mod restore;
 pub mod round;
 pub(crate) mod security;
 
+pub use decision::refuses_growth;
 pub(crate) use decision::{could_form_alone, refusal};
 pub use driver::{Opened, PhaseFailure, Start};
 pub use error::{NewClusterError, StartError};

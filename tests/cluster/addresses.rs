@@ -133,7 +133,7 @@ async fn join_with_the_id_of_a_healthy_member_is_refused_and_changes_no_address(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_node_that_cannot_bind_its_port_does_not_become_a_member() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     let occupied = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = occupied.local_addr().expect("an address").to_string();
     cluster.join(2, &[1], &[("RAFT_CLIENT_LISTEN", &address)]);
@@ -144,7 +144,7 @@ async fn joining_node_that_cannot_bind_its_port_does_not_become_a_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_node_with_invalid_file_paths_exits_before_it_becomes_a_member() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     let tokens = "jwt,sign-method=RS256,pub-key=/nowhere/key.pem";
     let wrong = [("RAFT_AUTH_TOKEN", tokens), ("RAFT_AUDIT_LOG", "/nowhere/audit.json")];
     cluster.join(2, &[1], &wrong);
@@ -157,7 +157,7 @@ async fn joining_node_with_invalid_file_paths_exits_before_it_becomes_a_member()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_member_gets_a_low_free_id_when_the_maximum_id_is_taken() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join(u64::MAX, &[1], &[]);
     cluster.voters(&[1, u64::MAX], 1).await;
     let client = cluster.client(1).clone();

@@ -264,7 +264,7 @@ async fn new_node_at_a_dead_members_address_is_advised_to_reuse_that_members_id(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsafe_bootstrap_setting_stops_a_joining_node_but_only_warns_an_existing_member() {
     const REMEDY: &str = "Set RAFT_BOOTSTRAP=never";
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join(2, &[1], &[("RAFT_BOOTSTRAP_SHARED", "true"), ("RAFT_BOOTSTRAP", "all")]);
     let status = cluster.member(2).exit(TIMEOUT).await;
     let log = cluster.member(2).log();

@@ -47,7 +47,7 @@ async fn node_cannot_become_a_voter_while_the_clusters_data_exceed_its_quota() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_over_its_quota_accepts_writes_but_cannot_be_promoted() {
-    let mut cluster = with_values(Options::single(), 3).await;
+    let mut cluster = with_values(Options::growing(), 3).await;
     cluster.join_replica(2, &[SMALL]).await;
     cluster.client(2).surely_put("beyond", "its own quota").await;
     // A request for `/advice` makes the voter fetch the replica's quota.
@@ -63,7 +63,7 @@ async fn replica_over_its_quota_accepts_writes_but_cannot_be_promoted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_member_deletes_its_metrics_and_its_recorded_directory_id() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     let addr = cluster.member(1).client_addr.clone();
     let file = cluster.member(1).data_dir.join("instances");
     let traces = async |id: u64| {

@@ -140,7 +140,9 @@ async fn client_certificates_close_the_peer_port_to_a_node_without_the_secret() 
         }
         cluster.restart(1);
         cluster.join(2, &[1], &[("RAFT_TLS_CLIENT_AUTH", "")]);
-        cluster.member(2).logged(if secret.is_some() { "serving" } else { REMEDY }).await;
+        // Only a node that has passed the checks of its credentials learns of this obstacle.
+        let next_obstacle = "with RAFT_BOOTSTRAP=never and RAFT_JOIN";
+        cluster.member(2).logged(if secret.is_some() { next_obstacle } else { REMEDY }).await;
     }
 }
 

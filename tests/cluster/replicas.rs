@@ -58,7 +58,7 @@ async fn replica_serves_like_a_follower_across_a_restart_and_a_lost_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_issued_by_a_replica_is_valid_at_every_member() {
-    let (mut cluster, _) = with_users(Options::single()).await;
+    let (mut cluster, _) = with_users(Options::growing()).await;
     cluster.join_replica(2, &[("RAFT_ROOT_PASSWORD", "root")]).await;
     let token = login(&mut cluster, 2, "ann").await;
     for id in [2, 1] {
@@ -68,7 +68,7 @@ async fn token_issued_by_a_replica_is_valid_at_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promoted_replica_stays_a_voter_although_configured_as_a_replica() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join_replica(2, &[]).await;
     let client = cluster.client(1).clone();
     eventually("the promotion", async || {
@@ -85,7 +85,7 @@ async fn promoted_replica_stays_a_voter_although_configured_as_a_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limit_of_sixteen_replicas_does_not_apply_to_learners() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     let client = cluster.client(1).clone();
     let address = || format!("127.0.0.1:{}", free_port());
     for id in 2..=17 {
@@ -111,7 +111,7 @@ async fn limit_of_sixteen_replicas_does_not_apply_to_learners() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_replica_reports_its_lag_and_can_force_a_new_cluster() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join_replica(2, &[]).await;
     cluster.join_replica(3, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
     let revision = cluster.client(2).put("key", "value").await.expect("written");
@@ -166,7 +166,7 @@ async fn partitioned_replica_reports_its_lag_and_can_force_a_new_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_replica_never_serves_a_read_that_lacks_its_last_recorded_write() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1h")]).await;
     let revision = cluster.client(2).put("key", "value").await.expect("written");
     cluster.kill(1);
@@ -191,7 +191,7 @@ async fn restarted_replica_never_serves_a_read_that_lacks_its_last_recorded_writ
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_accepts_writes_only_after_raft_role_is_set_to_replica() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     let client = cluster.client(1).clone();
     let address = format!("127.0.0.1:{}", free_port());
     let request =
@@ -216,7 +216,7 @@ async fn learner_accepts_writes_only_after_raft_role_is_set_to_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_reports_the_lag_of_a_replica_that_is_down() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join_replica(2, &[]).await;
     // A request for `/advice` makes the voter fetch the replica's report.
     let addr = cluster.member(1).client_addr.clone();

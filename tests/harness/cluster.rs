@@ -17,6 +17,8 @@ use super::{Client, Member, TIMEOUT, eventually, stalls, within};
 pub struct Options {
     /// The number of members.
     pub members: u64,
+    /// Whether member 1 is restarted so that it accepts new members although it began alone.
+    pub grows: bool,
     /// Whether the connections between members run through links that can be cut and slowed.
     pub links: bool,
     /// Heartbeat interval, minimum and maximum election timeout, in milliseconds.
@@ -34,6 +36,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             members: 3,
+            grows: false,
             links: false,
             timing_ms: (50, 150, 300),
             env: Vec::new(),
@@ -47,6 +50,11 @@ impl Options {
     /// The options for a cluster of one member.
     pub fn single() -> Self {
         Self { members: 1, ..Self::default() }
+    }
+
+    /// The options for a cluster of one member that others can join until its next start.
+    pub fn growing() -> Self {
+        Self { grows: true, ..Self::single() }
     }
 
     /// Long timeouts, so that a busy machine is not mistaken for a dead leader: for tests that
@@ -109,6 +117,7 @@ impl Cluster {
     /// has lost its data. Only this first start skips that wait: a restart, or a start after
     /// [`Self::prepare`], does not.
     pub async fn start(options: Options) -> Self {
+        let grows = options.grows;
         let mut cluster = Self::prepare(options).await;
         for id in cluster.ids().into_iter().rev() {
             // Start member 1 only when the others listen. It campaigns at once, and if its vote
@@ -122,8 +131,26 @@ impl Cluster {
             member.unset(FORM_AT_ONCE);
         }
         cluster.settled().await;
+        if grows {
+            cluster.allow_growth().await;
+        }
         stalls::disregard_earlier();
         cluster
+    }
+
+    /// Restarts member 1, the only member, so that others can join it until its next start.
+    pub async fn allow_growth(&mut self) {
+        // With only its first entry, the member would count as empty, and would wait for data.
+        eventually("member 1 to publish its name", async || {
+            let status = self.client(1).status().await.map_err(|status| status.to_string())?;
+            (status.raft_applied_index > 1).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        self.stop(1).await;
+        self.member(1).set("RAFT_BOOTSTRAP", "never");
+        self.restart(1);
+        self.member(1).unset("RAFT_BOOTSTRAP");
+        self.settled_among(&[1]).await;
     }
 
     async fn until_alive(&mut self, ids: &[u64]) {

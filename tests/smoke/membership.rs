@@ -20,7 +20,7 @@ async fn member_exits_at_restart_if_it_was_removed_while_down() {
 /// log has its address. And its vote is needed until the cluster has left the joint configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joined_member_can_be_removed_from_a_cluster_of_two() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;
     cluster.settled().await;

@@ -60,6 +60,12 @@ const fn row(error: Error) -> (Code, &'static str) {
         ),
         Error::Learner => (Code::FailedPrecondition, "etcdserver: rpc not supported for learner"),
         Error::NotReady => (Code::Unavailable, handlers::NOT_READY),
+        Error::FounderFormsAlone => (
+            Code::FailedPrecondition,
+            "etcdserver: the only member would form a second cluster if it lost its disk: restart \
+             it with RAFT_BOOTSTRAP=never and the new member's HOST:PORT in RAFT_JOIN, and then \
+             add the member",
+        ),
         Error::QuotaTooSmall => (
             Code::FailedPrecondition,
             "etcdserver: the data exceed the quota of that member: give it the voters' \

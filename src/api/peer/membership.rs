@@ -12,7 +12,7 @@ use crate::node::{NoStore, RequestError};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::Membership;
 use crate::proto::raft::replicas_server::Replicas;
-use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
+use crate::proto::{CAPACITY_KEY, FORMS_ALONE_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
 use crate::raft::{
     ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
 };
@@ -30,6 +30,7 @@ fn refusal(error: NotRegistered) -> Status {
     let (key, value) = match error {
         NotRegistered::AddressInUse(id) | NotRegistered::IdSpent(id) => (ID_TO_USE_KEY, id.get()),
         NotRegistered::OtherCluster | NotRegistered::MembersEmptied(_) => (ONLY_COPY_KEY, 1),
+        NotRegistered::FounderFormsAlone => (FORMS_ALONE_KEY, 1),
         _ => return status_of(error),
     };
     let mut status = status_of(error);
@@ -75,6 +76,12 @@ fn status_of(error: NotRegistered) -> Status {
                  data may be needed. Then empty it, so that the node can rejoin",
                 ids.join(", ")
             ));
+        }
+        NotRegistered::FounderFormsAlone => {
+            return Status::unavailable(
+                "the cluster's only member would form a second cluster if it lost its disk, so it \
+                 adds no member until it runs with RAFT_BOOTSTRAP=never and RAFT_JOIN",
+            );
         }
         NotRegistered::TooManyReplicas => {
             return Status::failed_precondition(format!(

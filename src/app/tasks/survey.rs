@@ -31,7 +31,7 @@ use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{EntryId, Index, NodeId};
 use crate::start::cause::Cause;
-use crate::start::could_form_alone;
+use crate::start::{could_form_alone, refuses_growth};
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::log_detail::detail;
 use crate::transport::{CallTimeouts, Callee, PeerClient, add_sender_directory};
@@ -184,6 +184,7 @@ async fn run(
     };
     let handle = &task.member.handle;
     handle.conditions().could_form_alone = could_form_alone(&task.config);
+    handle.conditions().refuses_growth = refuses_growth(&task.config);
     let mut statuses = handle.watch_status();
     let mut members = handle.member_registry().changes();
     let mut next_poll = began;

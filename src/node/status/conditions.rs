@@ -74,6 +74,8 @@ pub(crate) struct Conditions {
     pub(crate) is_restore_unverified: bool,
     /// The member's settings would form a cluster of one on an empty directory.
     pub(crate) could_form_alone: bool,
+    /// For that reason, the member adds no second member to its cluster.
+    pub(crate) refuses_growth: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
     pub(crate) refused_applicants: Applicants,

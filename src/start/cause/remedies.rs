@@ -166,6 +166,9 @@ impl Cause {
                 Remedy::of(When::HasRootPassword, [Correct(Correction::RootPassword), StartAgain])
                     .or(When::Otherwise, by_addition(config))
             }
+            Self::NotAccepted { refused: Some((by, Why::FounderFormsAlone)), .. } => {
+                Remedy::of(When::IsClusterToJoin, [Action::PrepareFounder(by.to_string())])
+            }
             Self::NotAccepted { refused: Some((by, why)), .. } => {
                 Remedy::of(When::IsClusterToJoin, after_refusal(config, by, *why))
                     .or(When::Otherwise, [StartOthers])

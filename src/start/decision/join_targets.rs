@@ -222,7 +222,8 @@ fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {
         | Why::OtherAddress(_)
         | Why::NotAtAddress
         | Why::NotAdded
-        | Why::NoRootPassword => false,
+        | Why::NoRootPassword
+        | Why::FounderFormsAlone => false,
         Why::NoMember => contacts.is_none_or(|contacts| contacts.contains(by)),
         Why::IdSpent(_) | Why::IdInUse | Why::AddressInUse(_) | Why::Other => {
             contacts.is_none_or(|contacts| contacts.is_empty() || contacts.contains(by))

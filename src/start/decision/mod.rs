@@ -25,7 +25,7 @@ use super::cause::Cause;
 use super::description::Description;
 use super::directory::Log;
 use super::error::NewClusterError;
-use super::identity::{Bootstrap, Identity};
+use super::identity::{Bootstrap, Identity, is_launched};
 use super::import::Responder;
 use super::join::Applicant;
 use super::misplaced::Misplaced;
@@ -93,6 +93,16 @@ pub(crate) fn could_form_alone(config: &Config) -> bool {
         && config.bootstrap != BootstrapPolicy::Never
         && config.pod.is_none()
         && config.force_new_cluster.and_then(ForceNewCluster::member).is_none()
+}
+
+/// Whether a cluster must not grow from a member with these settings alone. With etcd's flags it
+/// may, as in etcd.
+///
+/// Example: the cluster grows to three, and a power failure destroys the first member's disk. That
+/// member starts first, knows no other member, and takes writes as a new cluster.
+pub fn refuses_growth(config: &Config) -> bool {
+    mutate!(FounderGrows => return false);
+    could_form_alone(config) && !is_launched(config)
 }
 
 /// Predicts from the directories alone, without asking any peer, why a start would be refused.

@@ -13,7 +13,8 @@ use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::proto::raft::replicas_client::ReplicasClient;
 use crate::proto::{
-    CAPACITY_KEY, ID_TO_USE_KEY, NOT_ADDED_KEY, NOT_AT_ADDRESS_KEY, ONLY_COPY_KEY, ROOT_PROOF_KEY,
+    CAPACITY_KEY, FORMS_ALONE_KEY, ID_TO_USE_KEY, NOT_ADDED_KEY, NOT_AT_ADDRESS_KEY, ONLY_COPY_KEY,
+    ROOT_PROOF_KEY,
 };
 use crate::raft::NodeId;
 use crate::start::capacity::Capacity;
@@ -95,6 +96,7 @@ impl Declined {
                 (Code::InvalidArgument | Code::FailedPrecondition, _) => Why::Other,
                 _ if status.metadata().contains_key(ONLY_COPY_KEY) => Why::OnlyCopy,
                 _ if status.metadata().contains_key(NOT_AT_ADDRESS_KEY) => Why::NotAtAddress,
+                _ if status.metadata().contains_key(FORMS_ALONE_KEY) => Why::FounderFormsAlone,
                 _ if challenge_in(status).is_some() => Why::NoRootPassword,
                 _ if status.metadata().contains_key(NOT_ADDED_KEY) => Why::NotAdded,
                 _ => Why::NotNow,

@@ -45,6 +45,9 @@ pub enum Action {
     DeleteFence,
     /// Configure the member to join at these peer addresses, and never to form a cluster.
     JoinOnly(Vec<String>),
+    /// Restart the sole member at this address so that it joins this node after the loss of its
+    /// disk, and never forms a cluster.
+    PrepareFounder(String),
     /// Make new members that were started with another `RAFT_PEERS` join this member's cluster.
     JoinNewMembers,
     /// Unset `RAFT_PEERS` and set this id. `None` means any id that was never used.
@@ -190,6 +193,10 @@ impl Action {
             Self::JoinOnly(contacts) => {
                 format!("set RAFT_BOOTSTRAP=never and RAFT_JOIN={}", contacts.join(","))
             }
+            Self::PrepareFounder(address) => format!(
+                "restart the member at {address} with RAFT_BOOTSTRAP=never and RAFT_JOIN={}",
+                config.peer_advertise
+            ),
             Self::JoinNewMembers => format!(
                 "stop any new members that were started with a different RAFT_PEERS, because they \
                  may have formed a cluster of their own. Move their data away, and start them with \

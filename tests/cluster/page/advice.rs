@@ -221,7 +221,7 @@ async fn console_shows_the_restorable_range_and_failures_of_the_archive() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
 async fn console_shows_a_replica_with_its_lag() {
-    let (browser, mut cluster, addr) = start(Options::single()).await;
+    let (browser, mut cluster, addr) = start(Options::growing()).await;
     cluster.join_replica(2, &[]).await;
     browser.open(&addr, "").await;
     browser.shows(".member:last-child .state", "replica").await;

@@ -194,7 +194,7 @@ fn etcdctl(endpoint: &str, command: &str) -> Command {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_replica_refuses_clients_with_a_reason_when_no_voter_is_reachable() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
     cluster.kill(1);
     let client = cluster.new_client(2);

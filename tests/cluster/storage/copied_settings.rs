@@ -64,6 +64,7 @@ async fn restore_drill_joins_no_cluster_that_began_without_its_backup() {
     cluster.member(1).set("RAFT_RESTORE", &file);
     cluster.restart(1);
     cluster.settled_among(&[1]).await;
+    cluster.allow_growth().await;
     cluster.restart(2);
     cluster.voters(&[1, 2], 1).await;
 }
@@ -216,15 +217,26 @@ async fn doctor_compares_raft_restore_with_the_backup_that_the_cluster_began_wit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_warns_of_a_grown_first_member_until_it_may_not_bootstrap() {
+async fn first_member_that_could_form_a_cluster_alone_refuses_growth_or_is_reported() {
     let mut cluster = Cluster::start(Options::single()).await;
     doctor_says(cluster.member(1), 0, HEALTHY).await;
+    let add = r#"{"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#;
+    let refusal =
+        harness::http::post(&cluster.member(1).client_addr, "/v3/cluster/member/add", add).await;
+    assert!(refusal.body.contains("RAFT_BOOTSTRAP=never"), "{}", refusal.body);
     cluster.join(2, &[1], &[]);
-    cluster.voters(&[1, 2], 1).await;
-    doctor_says(cluster.member(2), 1, "node1 is the only initial member in its own").await;
-    cluster.stop(1).await;
-    cluster.member(1).set("RAFT_BOOTSTRAP", "never");
-    cluster.restart(1);
-    cluster.settled().await;
-    doctor_says(cluster.member(2), 0, HEALTHY).await;
+    let new = cluster.member(2).peer_addr.clone();
+    doctor_says(cluster.member(2), 1, &format!("RAFT_BOOTSTRAP=never and RAFT_JOIN={new}")).await;
+    cluster.voters(&[1], 1).await;
+
+    for (bootstrap, code, text) in
+        [("never", 0, HEALTHY), ("all", 1, "node1 is the only initial member in its own")]
+    {
+        cluster.stop(1).await;
+        cluster.member(1).set("RAFT_BOOTSTRAP", bootstrap);
+        cluster.member(1).set("RAFT_JOIN", &new);
+        cluster.restart(1);
+        cluster.voters(&[1, 2], 1).await;
+        doctor_says(cluster.member(2), code, text).await;
+    }
 }

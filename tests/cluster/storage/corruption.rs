@@ -197,7 +197,7 @@ async fn diverged_member_exits_when_a_client_has_already_raised_its_alarm() {
 /// diverged replica exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_replica_exits_without_an_alarm() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.client(1).surely_put("before", "it").await;
     for id in [2, 3] {
         cluster.join_replica(id, &[]).await;

@@ -95,7 +95,7 @@ async fn write_sent_just_after_a_new_member_starts_listening_succeeds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn initial_member_that_loses_its_data_is_rebuilt_by_members_that_joined_later() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.client(1).surely_put("k", "v").await;
     cluster.join(2, &[1], &[]);
     cluster.join(3, &[1], &[]);

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::histories::{assert_fenced, empty, move_away};
 
 async fn cluster_with_token(token: &str) -> Cluster {
-    let cluster = Cluster::start(Options::single().env("RAFT_CLUSTER_TOKEN", token)).await;
+    let cluster = Cluster::start(Options::growing().env("RAFT_CLUSTER_TOKEN", token)).await;
     cluster.client(1).surely_put("color", token).await;
     cluster
 }

@@ -274,7 +274,7 @@ async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
 /// The initial member's `RAFT_PEERS` lists no other member, so it needs `RAFT_JOIN`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_initial_member_rejoins_after_another_member_forces_a_new_cluster() {
-    let mut cluster = Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::growing()).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;
     write(&cluster, 2, "kept").await;

@@ -207,6 +207,10 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::HeldHistoryUnbounded, space::reader_costs_no_write),
     (Mutant::SmallMemberSilent, space::smallest_quota_decides),
     (Mutant::AlarmClearedByLargerMember, space::smallest_quota_decides),
+    (
+        Mutant::FounderGrows,
+        scenarios::cluster_grows_only_once_its_founder_cannot_form_a_cluster_alone,
+    ),
     (Mutant::WritersUnpaced, catch_up::one_snapshot),
     (Mutant::LaggardLogDropped, catch_up::silent_laggard),
     (Mutant::StuckLaggardAwaited, catch_up::stuck_laggard),

@@ -6,6 +6,7 @@ use raft_node::node::survey::{Application, Occupant, Report};
 use raft_node::proto::raft::{Address, JoinReply, JoinRequest};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
 use raft_node::start::join::Why;
+use raft_node::start::refuses_growth;
 use raft_node::start::round::{Answer, Listing, Question, Shown};
 
 use crate::member::process::CallId;
@@ -184,6 +185,12 @@ impl World {
                     members.iter().find(|(id, at)| config.is_member(**id) && **at == address);
                 if let Some((holder, _)) = holder {
                     return Err(Why::AddressInUse(*holder));
+                }
+                if config.members().len() == 1
+                    && !self.grows_unguarded
+                    && refuses_growth(&self.process(via).role.config)
+                {
+                    return Err(Why::FounderFormsAlone);
                 }
                 let replaces =
                     NodeId::new(request.replaces).filter(|old| !config.was_removed(*old));

@@ -59,6 +59,7 @@ type NamedTest = (&'static str, fn() -> Result<(), Failed>);
 /// The tests that also run in a short sweep.
 const SHORT: &[NamedTest] = &trials![
     scenarios::an_emptied_initial_member_is_rebuilt,
+    scenarios::cluster_grows_only_once_its_founder_cannot_form_a_cluster_alone,
     scenarios::a_removed_initial_member_forms_no_second_cluster,
     scenarios::an_emptied_member_is_rebuilt_by_peers_that_never_met_it,
     scenarios::initial_member_that_starts_late_joins_the_formed_cluster,

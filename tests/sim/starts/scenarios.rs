@@ -60,6 +60,33 @@ pub fn an_emptied_initial_member_is_rebuilt() -> Result<(), Failed> {
     })
 }
 
+/// The new member's log names the founder's two settings. With them, the founder survives a power
+/// failure that destroys its disk, even if it starts first.
+pub fn cluster_grows_only_once_its_founder_cannot_form_a_cluster_alone() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut members) = (World::formed(seed, 1)?, vec![0]);
+        members.push(world.join(&members, None));
+        world.run_ms(5000);
+        ensure(!world.serves(1), "the cluster has grown")?;
+        world.kill(0);
+        world.hosts[0].env.formation = Some(Formation::Never);
+        world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
+        world.start(0);
+        world.settle(&members)?;
+        members.push(world.join(&members, None));
+        world.settle(&members)?;
+
+        world.kill(1);
+        world.kill(2);
+        world.wipe(0);
+        world.run_ms(20_000);
+        ensure(!world.serves(0), "the founder serves alone")?;
+        world.start(1);
+        world.start(2);
+        assert_recovers(&mut world, &members)
+    })
+}
+
 /// No peer dials a removed member, so it meets the existing cluster only through a `RAFT_JOIN`: its
 /// own for even seeds, and that of the other members for odd seeds.
 pub fn a_removed_initial_member_forms_no_second_cluster() -> Result<(), Failed> {

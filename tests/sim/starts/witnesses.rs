@@ -25,6 +25,7 @@ impl World {
     /// same token and host names. `None` if their settings form no cluster.
     pub(super) fn earlier_trial(&mut self, hosts: &[usize]) -> Option<Self> {
         let mut trial = Self::new(self.rng.next(), 0);
+        trial.grows_unguarded = self.grows_unguarded;
         trial.beginning -= Duration::from_hours(24);
         // The numbers of the trial's writes must be unique, because they identify its history.
         trial.count = self.count + 10_000;

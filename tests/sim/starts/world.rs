@@ -71,6 +71,7 @@ pub struct Host {
     pub(super) next_start: u64,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent switches of a scenario")]
 pub struct World {
     pub hosts: Vec<Host>,
     pub rng: Rng,
@@ -80,6 +81,8 @@ pub struct World {
     /// How many ticks a process waits, after opening its Raft connections, before it first polls
     /// its peers for their histories.
     pub first_survey_ticks: u64,
+    /// Whether a cluster grows from any member, as under 0.7.0. Such clusters still exist.
+    pub grows_unguarded: bool,
     pub is_writing: bool,
     /// Each time a host runs its periodic tasks, its client writes with a probability of 1 in
     /// `write_odds`.
@@ -140,6 +143,7 @@ impl World {
             formation: Formation::Majority,
             answers_surveys: true,
             first_survey_ticks: 0,
+            grows_unguarded: false,
             is_writing: true,
             write_odds: 1,
             is_traced: false,
@@ -232,6 +236,7 @@ impl World {
     /// Adds a voter to the running cluster `members`, waits until it is ready, and returns its
     /// host.
     pub fn grow(&mut self, members: &mut Vec<usize>) -> Result<usize, Failed> {
+        self.grows_unguarded = true;
         let new = self.join(members, None);
         members.push(new);
         self.settle(members)?;

@@ -41,6 +41,7 @@ pub(super) const ALL: &[Card] = &[
     RESTORE_IGNORED,
     RESTORE_UNVERIFIED,
     FORMS_ALONE,
+    FORMS_ALONE_BY_FLAGS,
     APPLICANT_REFUSED,
     UNDIALLED,
     HALTED,
@@ -286,7 +287,7 @@ pub(super) const RESTORE_UNVERIFIED: Card = Card {
 
 pub(super) const FORMS_ALONE: Card = Card {
     kind: "forms-alone",
-    severity: Severity::Warning,
+    severity: Severity::Critical,
     title: "A member's settings could form a second cluster",
     effect: "No change in service. If that member loses its disk while the others cannot reach it, \
              it takes writes alone, and those writes are lost.",
@@ -294,8 +295,11 @@ pub(super) const FORMS_ALONE: Card = Card {
              addresses in RAFT_JOIN. With etcd's flags, set --initial-cluster-state=existing, and \
              list all members in --initial-cluster.",
     command: None,
-    manual: "docs/membership.md#grow-shrink-replace",
+    manual: "docs/membership.md#grow-from-one-member",
 };
+
+/// etcd's own procedure for growth leaves the first member's flags like this.
+pub(super) const FORMS_ALONE_BY_FLAGS: Card = Card { severity: Severity::Warning, ..FORMS_ALONE };
 
 pub(super) const APPLICANT_REFUSED: Card = Card {
     kind: "applicant-refused",

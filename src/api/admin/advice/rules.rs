@@ -273,7 +273,12 @@ impl Advisor<'_> {
             );
         }
         if conditions.could_form_alone && self.facts.view.members.len() > 1 {
-            self.find(&cards::FORMS_ALONE, id, "is the only initial member in its own settings");
+            let card = if conditions.refuses_growth {
+                &cards::FORMS_ALONE
+            } else {
+                &cards::FORMS_ALONE_BY_FLAGS
+            };
+            self.find(card, id, "is the only initial member in its own settings");
         }
         if conditions.is_restore_unverified {
             let predicate = "has RAFT_RESTORE set to an archive, or to a file that it cannot read";

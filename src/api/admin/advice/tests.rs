@@ -405,6 +405,19 @@ fn advice_suggests_repairs_only_if_starting_the_stopped_members_is_not_enough() 
 }
 
 #[test]
+fn founder_that_could_form_alone_is_critical_unless_it_runs_with_etcds_flags() {
+    for (refuses_growth, severity) in [(true, Severity::Critical), (false, Severity::Warning)] {
+        let founds = |members: &mut [MemberView]| {
+            let founder = conditions(&mut members[0]);
+            (founder.could_form_alone, founder.refuses_growth) = (true, refuses_growth);
+        };
+        let advice = advice(&[2, 3], founds, |_| ());
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        assert_eq!((&card.kind[..], card.severity), ("forms-alone", severity));
+    }
+}
+
+#[test]
 fn each_overdue_task_has_advice_and_a_task_of_a_later_release_has_none() {
     let overdue = |name: &str| {
         with_report(|report| report.conditions.overdue_tasks = [(name.to_owned(), 90)].into())

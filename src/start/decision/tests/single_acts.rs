@@ -290,15 +290,17 @@ fn only_a_sole_initial_member_that_may_bootstrap_could_form_a_cluster_alone() {
         "NODE_ID=auto NODE_NAME=a ETCD_DATA_DIR=/e DATA_DIR=/e/r PEERS={}=a:1",
         member_id("a")
     );
-    for (variables, expected) in [
-        ("", true),
-        ("NODE_ID=1 PEERS=1=a:1 JOIN=b:1", true),
-        (&launched_alone, true),
-        ("NODE_ID=1 PEERS=1=a:1 JOIN=b:1 BOOTSTRAP=never", false),
-        (INITIAL_MEMBER, false),
-        (JOINER, false),
-        (POD, false),
+    for (variables, could_form, refuses) in [
+        ("", true, true),
+        ("NODE_ID=1 PEERS=1=a:1 JOIN=b:1", true, true),
+        (&launched_alone, true, false),
+        ("NODE_ID=1 PEERS=1=a:1 JOIN=b:1 BOOTSTRAP=never", false, false),
+        (INITIAL_MEMBER, false, false),
+        (JOINER, false, false),
+        (POD, false, false),
     ] {
-        assert_eq!(could_form_alone(&config(variables)), expected, "{variables}");
+        let config = config(variables);
+        let found = (could_form_alone(&config), refuses_growth(&config));
+        assert_eq!(found, (could_form, refuses), "{variables}");
     }
 }

@@ -174,6 +174,7 @@ impl Operator {
         if self.is_set_of_pods() || self.world.hosts[at].env.peers.len() != 1 {
             return Ok(());
         }
+        self.world.grows_unguarded = true;
         (self.hosts().len()..3).try_for_each(|_| self.add(false))?;
         if !self.is_whole() || self.hosts().len() < 2 {
             return Ok(());

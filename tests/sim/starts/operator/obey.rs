@@ -152,6 +152,12 @@ impl Operator {
                 }
             }
             Action::RemoveMembers(ids) => self.remove_members(at, ids)?,
+            Action::PrepareFounder(address) => {
+                let founder = self.world.reach(at, address).ok_or("no host has that address")?;
+                let new = self.world.hosts[at].env.advertise.clone();
+                self.act(founder, &Action::JoinOnly(vec![new]))?;
+                self.restart(founder);
+            }
             Action::JoinNewMembers => {
                 for new in std::mem::take(&mut self.misstarted) {
                     if !self.gone.contains(&new) {
