@@ -407,6 +407,7 @@ instruments! {
         ClaimedAddressTrusted = "an applicant is rebuilt although it runs at another address",
         OldVotersCounted = "a rolled-back member judges the quorum by its old log alone",
         FounderGrows = "a cluster grows from a member that could form a new cluster alone",
+        DeliveryIgnored = "a leader resigns while a large entry or a snapshot crosses a thin link",
         CopyHeard = "a copy is heard as a member while the original answers at its address",
         OutdatedPeerHeeded = "a moved member stops for a peer that finds its old machine",
     }

@@ -168,6 +168,10 @@ impl PeerSender for TransportOutbox {
         self.transport.send_snapshot(to);
     }
 
+    fn has_delivered(&self, peer: NodeId) -> bool {
+        self.transport.has_delivered(peer)
+    }
+
     fn set_peers(&self, table: PeerTable) {
         self.inbox.members.set(&table.configuration);
         let replaced = self.inbox.directories.locked().set_named(&table.configuration.directories);

@@ -124,6 +124,8 @@ pub enum Event<T: Replies> {
         /// Whether the peer received the whole snapshot.
         ok: bool,
     },
+    /// Bytes of entries or of a snapshot have reached a voter: see [`Effect::MeasureDelivery`].
+    Delivered,
     /// An operator transfers leadership, to `to` or to the most caught-up voter.
     Transfer {
         /// The next leader.
@@ -219,6 +221,9 @@ pub enum Effect<T: Replies> {
         /// The receiver.
         to: NodeId,
     },
+    /// Report [`Event::Delivered`] if bytes of entries or of a snapshot have reached one of these
+    /// voters since the last such report.
+    MeasureDelivery(Vec<NodeId>),
     /// The leadership transfer has succeeded.
     TransferDone(T::Done),
     /// The membership change is committed.

@@ -6,6 +6,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 use crate::config::{Config, Endpoint, Sockets};
+use crate::net::dial::Gauge;
 use crate::net::listener::{
     self, ConnectionLimits, ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits,
     Socket, remote_addr,
@@ -102,7 +103,9 @@ fn peer_connection(
 ) -> PeerConnection {
     let address = remote_addr(stream);
     let member_streams = slot.member_streams().clone();
-    PeerConnection { address, certificate, has_secret: false, member_streams }
+    let gauge = Gauge::default();
+    gauge.follow(stream);
+    PeerConnection { address, certificate, has_secret: false, member_streams, gauge }
 }
 
 /// Binds the TCP client addresses. An address listed both with and without TLS gets one socket.

@@ -27,9 +27,8 @@ const SILENCE_STEPS: u32 = 6;
 /// because the kernel of a frozen peer still acknowledges heartbeat packets.
 const TRANSFER_BYTES: u64 = 8 << 10;
 
-/// The byte counts of the connections that this member has dialled to one peer. They are checked
-/// together, because on a congested link a transfer on one connection can starve the others for
-/// seconds.
+/// The byte counts of the connections with one peer. They are checked together, because on a
+/// congested link a transfer on one connection can starve the others for seconds.
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     pub(super) control: Gauge,
@@ -38,6 +37,11 @@ pub(super) struct Gauges {
     /// Only a tunnel's received bytes count. The kernel of a frozen peer acknowledges forwarded
     /// calls until its buffer is full, which can take a minute.
     pub(super) tunnel: Gauge,
+    /// The bulk connection that the peer has dialled. It carries the entries of a peer that this
+    /// member cannot dial.
+    pub(super) accepted_bulk: Gauge,
+    /// The counts when [`Self::has_delivered`] last returned true.
+    delivered: Mutex<[u64; 3]>,
 }
 
 impl Gauges {
@@ -45,6 +49,22 @@ impl Gauges {
         let lanes = [&self.control, &self.bulk, &self.snapshot];
         lanes.map(Gauge::moved_bytes).iter().sum::<u64>() + self.tunnel.received_bytes()
     }
+
+    pub(super) fn has_delivered(&self) -> bool {
+        let lanes = [&self.bulk, &self.accepted_bulk, &self.snapshot];
+        has_grown(&mut self.delivered.locked(), lanes.map(Gauge::acknowledged_bytes))
+    }
+}
+
+/// Whether the `counts` of some connections show a transfer since the counts `before`, which they
+/// then replace. A count starts over with each connection, so handshakes do not add up.
+fn has_grown(before: &mut [u64; 3], counts: [u64; 3]) -> bool {
+    *before = std::array::from_fn(|lane| before[lane].min(counts[lane]));
+    let is_transfer = counts.iter().sum::<u64>() - before.iter().sum::<u64>() >= TRANSFER_BYTES;
+    if is_transfer {
+        *before = counts;
+    }
+    is_transfer
 }
 
 /// When the last frames of one peer came, in microseconds since the start. Zero if none came.
@@ -207,6 +227,19 @@ mod tests {
             let waiting = wait_for_stall(frames, bytes, Duration::from_secs(3));
             let outcome = tokio::time::timeout(Duration::from_mins(1), waiting).await;
             assert_eq!(outcome.is_ok(), is_silent, "{case}");
+        }
+    }
+
+    #[test]
+    fn slow_transfer_counts_as_delivery_but_repeated_handshakes_do_not() {
+        for (snapshot_counts, expected, case) in [
+            ([3000, 6000, 9000, 12_000], [false, false, true, false], "a slow transfer"),
+            ([5000, 0, 5000, 5000], [false; 4], "each attempt hangs after its handshake"),
+            ([90_000, 90_000, 0, 9000], [true, false, false, true], "a second transfer"),
+        ] {
+            let mut before = [1 << 20, 0, 0];
+            let found = snapshot_counts.map(|count| has_grown(&mut before, [1 << 20, 0, count]));
+            assert_eq!(found, expected, "{case}");
         }
     }
 

@@ -470,6 +470,12 @@ impl Transport {
         }
     }
 
+    /// Whether the host of `peer` has acknowledged bytes of entries or of a snapshot since this
+    /// last returned true. Takes a few system calls.
+    pub(crate) fn has_delivered(&self, peer: NodeId) -> bool {
+        self.peers.peer(peer).is_some_and(|peer| peer.contact.gauges.has_delivered())
+    }
+
     /// Closes the streams of these peers, in both directions. Call it when their member ids have
     /// been reassigned to new data directories.
     pub(crate) fn disconnect(&self, peers: &[NodeId]) {

@@ -242,6 +242,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
                 self.open_control(&connection, peer)
             }
             Lane::Bulk => {
+                peer.contact.gauges.accepted_bulk.follow_same(&connection.gauge);
                 let (generation, frames) = peer.append_replies.open(self.peers.config.bulk);
                 (frames, Guard::new(&connection, Arc::clone(peer), Inbound::Appends, generation))
             }

@@ -15,7 +15,7 @@ use raft_node::raft::{
 };
 
 /// One second, in ticks of 10 ms.
-const SECOND: u64 = 100;
+pub const SECOND: u64 = 100;
 const LOG_BYTES_MAX: usize = 256 << 10;
 const VALUE_BYTES: usize = 1000;
 
@@ -65,7 +65,7 @@ struct World {
     written: [u64; 2],
 }
 
-fn id(raw: u64) -> NodeId {
+pub fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("ids start at 1")
 }
 
@@ -73,8 +73,8 @@ fn voters() -> Configuration {
     Configuration::of_voters([1, 2, 3].map(id))
 }
 
-fn engine(member: u64, members: &Configuration) -> Engine<u32> {
-    // Member 1 is the first to campaign, and the others never do.
+/// Member 1 is the first to campaign, and the others never do.
+pub fn engine(member: u64, members: &Configuration) -> Engine<u32> {
     let election_ticks_min = if member == 1 { 30 } else { 100_000 };
     let config = EngineConfig {
         raft: raft::Config {

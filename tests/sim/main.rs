@@ -39,6 +39,7 @@ macro_rules! trials {
 }
 
 mod archive;
+mod busy;
 mod catch_up;
 mod checks;
 mod configurations;
@@ -83,6 +84,7 @@ fn main() -> ExitCode {
     }
     let mut all = trials::all();
     all.extend(archive::trials());
+    all.extend(busy::trials());
     all.extend(catch_up::trials());
     all.extend(crashes::trials());
     all.extend(space::trials());

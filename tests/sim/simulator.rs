@@ -534,7 +534,8 @@ impl Simulator {
             Effect::Peers(table) => self.set_peer_table(at, table),
             Effect::Removed => self.retire(at),
             Effect::Fail(call_id, why) => self.failed(at, call_id.into_inner(), why),
-            Effect::Notice(_) => {}
+            // A message of this network arrives whole or not at all.
+            Effect::MeasureDelivery(_) | Effect::Notice(_) => {}
             Effect::SoftState(soft_state) => {
                 let engine =
                     &self.members[at].process.as_ref().expect("the member is running").engine;

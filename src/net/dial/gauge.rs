@@ -1,5 +1,5 @@
-//! Counts the bytes transferred on an outgoing connection. The counts come from the kernel, because
-//! hyper owns the socket.
+//! Counts the bytes transferred on a connection. The counts come from the kernel, because hyper
+//! owns the socket.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -19,14 +19,20 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);
 pub(super) const PROBE_AFTER: Duration = Duration::from_secs(10);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Measures the traffic of the latest connection that was dialled with this gauge. Clones measure
-/// the same connection.
+/// Measures the traffic of the connection that it was last told to follow. Clones measure the same
+/// connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gauge(Arc<Mutex<Option<(SocketAddr, SocketAddr)>>>);
 
 impl Gauge {
-    pub(super) fn follow(&self, stream: &TcpStream) {
+    pub(crate) fn follow(&self, stream: &TcpStream) {
         *self.0.locked() = stream.local_addr().ok().zip(stream.peer_addr().ok());
+    }
+
+    /// Follows the connection that `other` measures now.
+    pub(crate) fn follow_same(&self, other: &Self) {
+        let ends = *other.0.locked();
+        *self.0.locked() = ends;
     }
 
     /// The bytes that the other host has acknowledged or sent. Zero if the connection has ended, or
@@ -38,6 +44,11 @@ impl Gauge {
     /// Like [`Self::moved_bytes`], but only the bytes that the other host has sent.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.counts().map_or(0, |tcp| tcp.received)
+    }
+
+    /// Like [`Self::moved_bytes`], but only the bytes that the other host has acknowledged.
+    pub(crate) fn acknowledged_bytes(&self) -> u64 {
+        self.counts().map_or(0, |tcp| tcp.acknowledged)
     }
 
     fn counts(&self) -> Option<TcpBytes> {

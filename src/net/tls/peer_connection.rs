@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crate::net::dial::Gauge;
+
 use super::certificate::{Certificate, MEMBER_DOMAIN};
 use super::settings::PeerIdentity;
 
@@ -80,6 +82,7 @@ pub(crate) struct PeerConnection {
     pub(crate) has_secret: bool,
     /// The streams that members have opened on this connection.
     pub(crate) member_streams: MemberStreams,
+    pub(crate) gauge: Gauge,
 }
 
 /// Counts the streams that members have open on a connection. While there is one, the connection is

@@ -60,6 +60,8 @@ pub(crate) trait PeerSender {
     fn send(&self, message: Message);
     /// Begins to send a snapshot; the outcome comes as [`Event::SnapshotSent`].
     fn send_snapshot(&self, to: NodeId);
+    /// Whether bytes of entries or of a snapshot have reached `peer` since this last returned true.
+    fn has_delivered(&self, peer: NodeId) -> bool;
     /// Replaces the table of peers.
     fn set_peers(&self, table: PeerTable);
 }
@@ -400,6 +402,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             Effect::RemoveReceived(last) => self.persister.remove_received(last),
             Effect::SaveSnapshot => self.submit(applier::Job::SaveSnapshot),
             Effect::SendSnapshot { to } => self.peer_sender.send_snapshot(to),
+            Effect::MeasureDelivery(voters) => self.measure_delivery(voters),
             // Send errors are ignored, because a caller may have stopped waiting.
             Effect::ReadReady(replies) => {
                 for reply in replies {
@@ -431,6 +434,15 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 self.reporter.notice(notice, Instant::now());
             }
             Effect::SoftState(soft_state) => self.report(soft_state),
+        }
+    }
+
+    /// Measures every voter, so that no old transfer is left to count as progress later.
+    fn measure_delivery(&mut self, voters: Vec<NodeId>) {
+        for voter in voters {
+            if self.peer_sender.has_delivered(voter) {
+                self.engine.handle(Event::Delivered);
+            }
         }
     }
 

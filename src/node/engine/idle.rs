@@ -19,7 +19,7 @@ impl<T: Replies> Engine<T> {
             && self.catch_up == CatchUp::Done
             && self.membership.is_settled(self.raft.is_removed())
             && self.halted_before().is_none();
-        if requests > 0 || works || !settled || self.stopping {
+        if requests > 0 || works || !settled || self.stopping || self.stalls.awaits_progress() {
             return 0;
         }
         let ticks = self.raft.idle_ticks().min(self.leases.idle_ticks(self.now));

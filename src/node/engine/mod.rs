@@ -279,6 +279,7 @@ impl<T: Replies> Engine<T> {
             Event::SnapshotUnreadable { upto } => self.snapshot_unreadable(upto),
             Event::SnapshotFailed => self.snapshot_failed(),
             Event::SnapshotSent { to, upto, ok } => self.snapshot_sent(to, upto, ok),
+            Event::Delivered => self.stalls.delivered(),
             Event::Transfer { to, reply } => self.transfer(to, reply),
             Event::Change { changes, reply } => self.change(changes, reply),
             Event::Stop => self.stop(),

@@ -44,6 +44,8 @@ struct Cluster {
     loses_entries: BTreeSet<NodeId>,
     /// Members to which a snapshot is on its way. It never arrives.
     snapshots_begun: BTreeSet<NodeId>,
+    /// Whether the bytes of those snapshots reach their receivers.
+    is_delivering: bool,
     /// Members whose state machine has halted.
     halted: BTreeSet<NodeId>,
     applied: BTreeMap<NodeId, Vec<Bytes>>,
@@ -118,6 +120,7 @@ impl Cluster {
             hung: BTreeSet::new(),
             unwritten: BTreeMap::new(),
             loses_entries: BTreeSet::new(),
+            is_delivering: false,
             snapshots_begun: BTreeSet::new(),
             halted: BTreeSet::new(),
             applied: BTreeMap::new(),
@@ -197,6 +200,9 @@ impl Cluster {
                     }
                     Effect::SoftState(_) | Effect::Notice(_) => {}
                     Effect::SendSnapshot { to } => self.snapshots_begun.extend([to]),
+                    Effect::MeasureDelivery(_) => {
+                        reports.extend(self.is_delivering.then_some(Event::Delivered));
+                    }
                     Effect::Restore(_) | Effect::RemoveReceived(_) | Effect::SaveSnapshot => {
                         unreachable!("nothing here is large enough for a snapshot")
                     }

@@ -149,7 +149,7 @@ fn leader_that_nobody_could_replace_stays_while_no_member_is_able() {
 
 /// One follower gets no entries. The other needs a snapshot, which takes long.
 #[test]
-fn leader_that_commits_nothing_stays_while_it_sends_a_snapshot() {
+fn leader_that_commits_nothing_stays_only_while_its_snapshot_moves() {
     let mut cluster = Cluster::with(|member| EngineConfig {
         log_cache_limits: LogCacheLimits { bytes_max: 0, lagging_bytes_max: 0 },
         ..config(member)
@@ -163,11 +163,17 @@ fn leader_that_commits_nothing_stays_while_it_sends_a_snapshot() {
     }
     cluster.down.clear();
     cluster.loses_entries.insert(id(deprived));
+    cluster.is_delivering = true;
     cluster.propose(leader, 4);
     cluster.tick(2 * OUTAGE_TICKS);
     assert_eq!(cluster.snapshots_begun, [id(absent)].into());
     assert_eq!(cluster.members[&id(leader)].seen().role, Role::Leader);
     assert_eq!(able(&cluster), [].into());
+    let term = cluster.members[&id(leader)].seen().term;
+    cluster.is_delivering = false;
+    cluster.tick(OUTAGE_TICKS);
+    let seen = cluster.members[&id(leader)].seen();
+    assert_ne!((seen.role, seen.term), (Role::Leader, term));
 }
 
 #[test]

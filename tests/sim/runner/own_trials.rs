@@ -11,7 +11,7 @@ use crate::starts::{
     declared_size, lineage, meetings, moves, operator, outsiders, pace, pods, scenarios, snapshots,
     witnesses,
 };
-use crate::{archive, catch_up, hostile, space, versions};
+use crate::{archive, busy, catch_up, hostile, space, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
@@ -211,6 +211,7 @@ const TRIALS: &[(Mutant, Trial)] = &[
         Mutant::FounderGrows,
         scenarios::cluster_grows_only_once_its_founder_cannot_form_a_cluster_alone,
     ),
+    (Mutant::DeliveryIgnored, busy::leader_keeps_its_office),
     (Mutant::WritersUnpaced, catch_up::one_snapshot),
     (Mutant::LaggardLogDropped, catch_up::silent_laggard),
     (Mutant::StuckLaggardAwaited, catch_up::stuck_laggard),

@@ -11,33 +11,37 @@
 //! The last two rules cover every other cause. They need no request of a client, because each
 //! heartbeat tells how far the leader's log reaches.
 
+mod resignation;
+
 use crate::node::client::reply::Replies;
+use crate::node::event::Effect;
 use crate::node::status::Lag;
-use crate::raft::{Body, Index, LogExtent, Message, NodeId, Role, is_quorum};
+use crate::raft::{Body, Index, LogExtent, Message, Role, is_quorum};
 
 use super::Engine;
+use resignation::{Progress, Timeouts, Verdict};
 
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     /// The extent in the last heartbeat of the current leader.
     heard: Option<LogExtent>,
     /// The leader's commit index, while later entries wait.
-    commit: Standstill<Index>,
-    /// The sum of the voters' match indexes, while this member leads and its entries wait.
-    replication: Standstill<u128>,
+    commit: Standstill,
+    /// This member's progress as the leader.
+    progress: Progress,
     lag: LagMeter,
 }
 
-/// Measures for how long a value has not risen to a new height.
+/// Measures for how long an index has not risen to a new height.
 #[derive(Debug, Default)]
-struct Standstill<V> {
-    highest: Option<V>,
+struct Standstill {
+    highest: Option<Index>,
     ticks: u32,
 }
 
-impl<V: Ord> Standstill<V> {
+impl Standstill {
     /// Counts a tick. `None` means that the value is not expected to rise.
-    fn tick(&mut self, value: Option<V>) {
+    fn tick(&mut self, value: Option<Index>) {
         if value.is_some() && value <= self.highest {
             self.ticks = self.ticks.saturating_add(1);
         } else {
@@ -77,6 +81,16 @@ impl Stalls {
     /// Starts over, because a new leader deserves its own time to commit.
     pub(super) fn leader_changed(&mut self) {
         *self = Self { lag: std::mem::take(&mut self.lag), ..Self::default() };
+    }
+
+    /// Whether this leader counts the ticks until it measures its deliveries, or resigns.
+    pub(super) fn awaits_progress(&self) -> bool {
+        self.progress.is_lacking()
+    }
+
+    /// Records that bytes of entries or of a snapshot have reached a voter.
+    pub(super) fn delivered(&mut self) {
+        self.progress.delivered();
     }
 }
 
@@ -136,32 +150,28 @@ impl<T: Replies> Engine<T> {
         }
         let waiting = log.filter(|log| log.committed < log.last);
         self.stalls.commit.tick(waiting.map(|log| log.committed));
-        let is_waiting_leader = waiting.is_some() && self.seen.role == Role::Leader;
-        let replicated = is_waiting_leader.then(|| self.replicated()).flatten();
-        self.stalls.replication.tick(replicated);
-        if self.should_resign() {
-            self.raft.resign();
+        match waiting.filter(|_| self.raft.role() == Role::Leader) {
+            Some(log) => self.tick_waiting_leader(log.committed),
+            None => self.stalls.progress.rest(),
         }
     }
 
-    /// A number that grows while any voter takes entries. `None` while a voter gets a snapshot.
-    fn replicated(&self) -> Option<u128> {
-        let voters =
-            self.raft.match_indexes().filter(|(id, _)| self.raft.membership().is_voter(*id));
-        let part = |(id, matched): (NodeId, Index)| {
-            (!self.is_being_sent_snapshot(id)).then_some(u128::from(matched.0))
+    fn tick_waiting_leader(&mut self, committed: Index) {
+        let (raft, config) = (&self.raft, self.raft.membership());
+        let voters = || raft.match_indexes().filter(|(id, _)| config.is_voter(*id));
+        self.stalls.progress.tick(committed, voters());
+        let timeouts = Timeouts {
+            request_ticks: self.config.request_ticks,
+            election_ticks: raft.election_ticks_max(),
         };
-        voters.map(part).sum()
-    }
-
-    /// A leader resigns only if no voter gets closer to its log, and the other voters can elect one
-    /// of their own. Otherwise an election would only abort the transfer that restores the quorum.
-    fn should_resign(&self) -> bool {
-        // Wait until followers with hung disks have fallen silent, since they can elect nobody.
-        let ticks_max = self.config.request_ticks + 2 * self.raft.election_ticks_max();
-        self.stalls.replication.ticks > ticks_max
-            && self.raft.role() == Role::Leader
-            && is_quorum(self.raft.membership(), |voter| self.raft.is_in_touch(voter))
+        let can_elect = || is_quorum(config, |voter| raft.is_in_touch(voter));
+        match self.stalls.progress.verdict(timeouts, can_elect) {
+            Verdict::Stay => {}
+            Verdict::MeasureDelivery => {
+                self.effects.push(Effect::MeasureDelivery(voters().map(|(id, _)| id).collect()));
+            }
+            Verdict::Resign => self.raft.resign(),
+        }
     }
 
     /// Whether this member withholds `message` because of its disk.
