@@ -5,8 +5,8 @@
 //! Any later leader extends every lease by an election timeout. So a reply is valid if it is given
 //! within an election timeout of the request. After that the request fails, and its sender retries.
 //! If a follower's request itself confirms the leader, the same argument holds from the time at
-//! which the follower sent it. While the leader's disk is slow, a request does not wait for entries
-//! that leave its leases unchanged.
+//! which the follower sent it. A request waits at most a tick for unapplied entries that leave its
+//! leases unchanged.
 //!
 //! The lessor's expiries and checkpoints are proposed to the core directly, before the proposals of
 //! clients. They are never forwarded, because another leader has its own lease deadlines.
@@ -253,17 +253,17 @@ impl<T: Replies> Engine<T> {
 
     pub(super) fn tick_leases(&mut self) {
         if self.leases.lessor.term().is_some() {
-            self.bypass_slow_disk();
+            self.bypass_unapplied_entries();
             self.decide_leases();
         }
     }
 
     /// Releases the lease requests that wait only for entries that leave their leases unchanged.
-    /// Clients give a lease up if no answer comes within its TTL, and that can be shorter than the
-    /// time after which this leader transfers leadership.
-    fn bypass_slow_disk(&mut self) {
-        let is_slow = self.in_flight.longest_wait_ticks() > self.config.raft.heartbeat_ticks.into();
-        if !is_slow || self.leases.clock != Clock::Running {
+    /// Clients give a lease up if no answer comes within its TTL, and a slow disk or a queue of
+    /// costly writes can keep the applier behind for longer than that.
+    fn bypass_unapplied_entries(&mut self) {
+        let is_awaited = self.reads.waiters().any(|waiter| matches!(waiter, ReadWaiter::Leases(_)));
+        if !is_awaited || self.leases.clock != Clock::Running {
             return;
         }
         let unapplied = &mut self.leases.unapplied;

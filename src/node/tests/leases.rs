@@ -39,6 +39,10 @@ fn apply(cluster: &mut Cluster, leader: u64, leases: Vec<LeaseChange>) {
     cluster.settle();
 }
 
+fn grant(id: i64) -> Bytes {
+    Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(id), ttl_s: 5 }).encode()
+}
+
 fn revocations(cluster: &Cluster) -> usize {
     let revoke = |data: &&Bytes| {
         let revocation = LeaseRevokeRequest { id: LeaseId(7), expired_in: Some(1) };
@@ -61,9 +65,9 @@ fn lease_does_not_expire_while_its_keep_alive_waits_at_the_leader() {
     for keep_alive in [true, false] {
         let (mut cluster, leader) = cluster();
         apply(&mut cluster, leader, Vec::new());
-        cluster.propose(leader, 1);
+        cluster.give(leader, Event::Propose { data: grant(8), reply: 1 });
         cluster.tick(1);
-        let requests = vec![LeaseRequest { lease: LeaseId(7), keep_alive }];
+        let requests = [7, 8].map(|id| LeaseRequest { lease: LeaseId(id), keep_alive }).into();
         cluster.give(leader, Event::LeaseTimes { requests, reply: 2 });
         cluster.tick(5 * TICKS_PER_SECOND);
         assert!(!cluster.heard.contains_key(&2));
@@ -72,21 +76,23 @@ fn lease_does_not_expire_while_its_keep_alive_waits_at_the_leader() {
 }
 
 #[test]
-fn keep_alive_waits_for_the_leaders_hung_disk_only_if_its_own_lease_has_changed() {
+fn keep_alive_waits_for_an_unapplied_entry_only_if_that_changes_its_lease() {
     let revoke =
         |id| Command::LeaseRevoke(LeaseRevokeRequest { id: LeaseId(id), expired_in: None });
-    let grant = |id| Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(id), ttl_s: 5 });
-    for (committed, lease, expected_ttl_s) in [
+    let rows = [
         (data(1), 7, Some(1000)),
         (revoke(8).encode(), 7, Some(1000)),
         (revoke(7).encode(), 7, None),
-        (grant(8).encode(), 8, None),
+        (grant(8), 8, None),
         (Bytes::from_static(b"\xff of a later release"), 7, None),
-    ] {
+    ];
+    for (is_disk_hung, (committed, lease, expected_ttl_s)) in
+        [true, false].into_iter().flat_map(|is_hung| rows.clone().map(|row| (is_hung, row)))
+    {
         let (mut cluster, leader) = cluster();
         let reset = LeaseCheckpoint { id: LeaseId(7), remaining_s: 0 };
         apply(&mut cluster, leader, vec![LeaseChange::Checkpointed(reset)]);
-        cluster.hung.insert(id(leader));
+        cluster.hung.extend(is_disk_hung.then(|| id(leader)));
         cluster.give(leader, Event::Propose { data: committed.clone(), reply: 1 });
         cluster.tick(1);
         let requests = vec![LeaseRequest { lease: LeaseId(lease), keep_alive: true }];

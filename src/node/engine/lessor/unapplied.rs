@@ -1,8 +1,7 @@
 //! Finds the leases that committed entries will change once the leader applies them.
 //!
-//! A leader applies an entry only after its own disk has it, while its followers can commit
-//! without that disk. The lessor's view of every other lease is already current, so a keep-alive of
-//! such a lease need not wait for the disk.
+//! A committed entry may wait long for the leader's own disk, or behind costly writes. The lessor's
+//! view of every other lease is already current, so a keep-alive of such a lease need not wait.
 
 use std::collections::BTreeMap;
 
