@@ -309,6 +309,10 @@ impl Clients {
         let accepted = acceptance::wait(handle.clone(), Arc::clone(&calls) as _);
         let budgets = api::RequestBudgets::new(config.client_limits.request_memory_bytes, metrics);
         let forwarder = api::Forwarder::new(schemes.peers);
+        // A replica exists to serve a site that is cut off, also after a restart.
+        if !config.role.joins_as_replica {
+            forwarder.assume_earlier_answers();
+        }
         runtime.spawn(forwarder.clone().run(operations.clone(), calls, budgets.clone()));
         let service =
             api::forwarding_service(operations, Some(forwarder), http, rpcs, names, schemes, logs)

@@ -34,6 +34,11 @@ pub(super) enum Needs {
 }
 
 impl Needs {
+    /// Whether the call is answered from the local store without a check that the store is current.
+    pub(super) fn may_be_stale(self) -> bool {
+        matches!(self, Self::Membership | Self::Data | Self::Changes)
+    }
+
     /// Determines what `request` needs.
     ///
     /// A unary message that may be forwarded is always read here. An oversized message then fails

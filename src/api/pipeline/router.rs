@@ -159,7 +159,8 @@ impl Multiplexer {
         let is_surplus = method.service == WATCH
             && connection.is_some_and(|known| !known.has_room_for_watches());
         let head = Head { at, failover, timeout, arrival, is_surplus };
-        if self.server().is_ready() && !shared.audits(method) && head.accept(connection) {
+        let is_direct = !shared.audits(method) && !shared.may_go_back(connection);
+        if self.server().is_ready() && is_direct && head.accept(connection) {
             return shared.begin(head, request, connection, None);
         }
         let deferred = Arc::clone(shared).defer(head, request, connection.cloned());
@@ -181,8 +182,8 @@ impl Head {
 }
 
 impl Shared {
-    /// Serves a call that may have to wait: either the member is not ready, or the call is audited,
-    /// which requires a lock on the store.
+    /// Serves a call that may have to wait: the member is not ready, its store may have to catch
+    /// up, or the call is audited, which requires a lock on the store.
     fn defer(
         self: Arc<Self>,
         head: Head,
@@ -237,6 +238,7 @@ impl Shared {
                 connection: connection.clone().unwrap_or_default(),
                 uses_json,
                 requires_authentication: self.context.server.handle().requires_authentication(),
+                shown: self.forwarder.as_ref().map_or_default(|it| it.shown.clone()),
             },
             stopping: self.context.server.health().stopping(),
             serve_again: Box::new(move |request| self.defer(head, request, connection)),
@@ -258,6 +260,9 @@ impl Shared {
             known.goaway.set_needed();
         }
         let forwarder = self.forwarder.as_ref().filter(|_| !is_forwarded);
+        let needs = Needs::of(failover.method, request).await?;
+        // A read that could go back is served like a linearizable one.
+        let must_catch_up = needs.may_be_stale() && self.may_go_back(connection);
         let diversion = Diversion {
             server: &self.context.server,
             forwarder,
@@ -265,12 +270,16 @@ impl Shared {
                 forwarder.would_expose(failover.method, request.headers(), connection)
             }),
             method: failover.method,
-            needs: Needs::of(failover.method, request).await?,
+            needs: if must_catch_up { Needs::Quorum } else { needs },
             requires_leader: failover.requires_leader,
             timeout,
             fails_over: retry != Retry::Never,
         };
-        let reason = to_status(match diversion.destination().await {
+        let destination = diversion.destination().await;
+        if must_catch_up && matches!(destination, Destination::Here) {
+            self.context.server.handle().read_index().await.map_err(to_status)?;
+        }
+        let reason = to_status(match destination {
             Destination::Here if head.accept(connection) => return Ok(None),
             Destination::Peer(_) if head.is_surplus => {
                 return Err(to_status(RequestError::TooManyRequests));
@@ -287,6 +296,13 @@ impl Shared {
             connection.goaway.send(reason.message()).await;
         }
         Err(failover.repeatable(reason))
+    }
+
+    /// Whether the client may have seen newer data than this member's store has. The client of a
+    /// forwarded call may have seen the store of any member.
+    fn may_go_back(&self, connection: Option<&ClientConnection>) -> bool {
+        connection.and_then(ClientConnection::forwarded).is_some()
+            || self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shown.is_ahead())
     }
 
     fn audits(&self, method: &Method) -> bool {

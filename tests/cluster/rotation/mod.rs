@@ -94,6 +94,49 @@ async fn member_that_has_lost_its_leader_ends_a_watch_only_if_another_voter_is_r
     assert_eq!(watches::end(watch).await.message(), "etcdserver: member is not ready");
 }
 
+/// Member 3 first forwards a write, and then is cut off, with a restart or without one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serializable_reads_at_one_member_never_go_back() {
+    let mut cluster = Cluster::start(linked()).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    let client = cluster.new_client(3);
+    let revision_at = async |client: &harness::Client| {
+        client.get_local("key").await.map(|found| found.header.expect("a header").revision)
+    };
+    client.get("key").await.expect("member 3 serves");
+    cluster.net().set_way(1, 3, Way::Silent);
+    cluster.net().set_way(3, 1, Way::Silent);
+    let written = eventually("a forwarded write", async || {
+        client.put("key", "").await.map_err(|status| status.to_string())
+    })
+    .await;
+    assert!(revision_at(&client).await.expect("a forwarded read") >= written);
+
+    cluster.net().cut(3);
+    for is_restarted in [false, true] {
+        if is_restarted {
+            cluster.kill(3);
+            cluster.restart(3);
+        }
+        let client = cluster.new_client(3);
+        eventually("member 3 to refuse", async || match revision_at(&client).await {
+            Err(status) if status.message() == "etcdserver: no leader" => Ok(()),
+            Ok(revision) if revision < written => panic!("revision {revision} after {written}"),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+
+    cluster.net().heal();
+    cluster.settled().await;
+    let client = cluster.new_client(3);
+    client.get("key").await.expect("member 3 has caught up");
+    cluster.kill(1);
+    cluster.kill(2);
+    let read = async || revision_at(&client).await.map_err(|status| status.to_string());
+    assert!(eventually("a read without a quorum", read).await >= written);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_call_that_blocks_the_tunnel_does_not_block_later_calls() {
     let mut cluster = forwarding(linked()).await;

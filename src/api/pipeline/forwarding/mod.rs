@@ -5,10 +5,11 @@
 //! voter when it changes. A tunnel opens on demand, and closes after its last call.
 //!
 //! `upstream` relays one call, with the `metadata` that the voter needs. `recall` takes long-lived
-//! calls back when this member recovers.
+//! calls back when this member recovers. `shown` keeps its own answers from going back after that.
 
 mod metadata;
 mod recall;
+mod shown;
 mod upstream;
 
 use std::io;
@@ -44,6 +45,7 @@ use super::methods::{Method, PASSWORD};
 
 pub(super) use metadata::take_client;
 pub(super) use recall::ForwardedCall;
+pub(super) use shown::Shown;
 pub(super) use upstream::{RealClient, Upstream};
 
 /// Calls wait for a ready voter only during this initial period of the search for one. The period
@@ -76,6 +78,7 @@ pub(crate) struct Forwarder {
     /// The scheme of the peer port, which carries the tunnels.
     peers: Scheme,
     has_warned_of_secrets: Arc<AtomicBool>,
+    pub(super) shown: Shown,
 }
 
 #[derive(Default)]
@@ -90,7 +93,14 @@ enum State {
 
 impl Forwarder {
     pub(crate) fn new(peers: Scheme) -> Self {
-        Self { state: watch::Sender::default(), peers, has_warned_of_secrets: Arc::default() }
+        let (state, shown) = (watch::Sender::default(), Shown::default());
+        Self { state, peers, has_warned_of_secrets: Arc::default(), shown }
+    }
+
+    /// Assumes that an earlier process has shown clients more than the store has now. The log does
+    /// not record the last commit index, nor the answers that were forwarded.
+    pub(crate) fn assume_earlier_answers(&self) {
+        self.shown.count();
     }
 
     /// Whether a tunnel would carry a password or a token in plain text that its client has sent
@@ -145,6 +155,10 @@ impl Forwarder {
         tunnels: Arc<dyn Tunnels>,
         budgets: RequestBudgets,
     ) {
+        tokio::join!(self.keep_tunnel(&server, &*tunnels, &budgets), self.shown.follow(&server));
+    }
+
+    async fn keep_tunnel(&self, server: &Server, tunnels: &dyn Tunnels, budgets: &RequestBudgets) {
         let started = Instant::now();
         loop {
             let (mut state, mut health) = (self.state.subscribe(), server.health().changes());
@@ -161,10 +175,10 @@ impl Forwarder {
                 }
             };
             let recovery = CancellationToken::new();
-            let voters = VoterSearch { tunnels: &*tunnels, budgets: &budgets, recovery };
+            let voters = VoterSearch { tunnels, budgets, recovery };
             tokio::select! {
                 () = recovered => {}
-                () = self.follow_ready_voters(&server, &voters, started) => {}
+                () = self.follow_ready_voters(server, &voters, started) => {}
             }
             server.handle().set_reaches_ready_voter(false);
             self.state.send_replace(State::Idle);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::client::SendRequest;
 use http::{Request, Response};
+use http_body_util::BodyExt;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
@@ -23,7 +24,7 @@ use super::super::budgets::RequestBudgets;
 use super::super::pipe::{self, Inflow, TUNNEL_WINDOW_BYTES};
 use super::super::request_body::RequestKind;
 use super::super::stall::Stall;
-use super::metadata;
+use super::{Shown, metadata};
 
 /// The flow-control window of one response. It bounds the bytes that wait for a slow client.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
@@ -43,6 +44,8 @@ pub(in super::super) struct RealClient {
     pub(in super::super) connection: ClientConnection,
     pub(in super::super) uses_json: bool,
     pub(in super::super) requires_authentication: bool,
+    /// Counts what the voter shows to this client.
+    pub(in super::super) shown: Shown,
 }
 
 impl RealClient {
@@ -107,6 +110,8 @@ impl Upstream {
             Ok(response) => response.into_parts(),
             Err(status) => return status.into_http(),
         };
+        let shown = client.shown.clone();
+        shown.count();
         if head.headers.contains_key(Status::GRPC_STATUS) {
             return Response::from_parts(head, Body::empty());
         }
@@ -115,7 +120,7 @@ impl Upstream {
         let memory = self.budgets.reservation(&client.connection, kind);
         let (inflow, body) = Inflow::of_response(memory, stall);
         tokio::spawn(inflow.run(inbound, interruption));
-        Response::from_parts(head, body)
+        Response::from_parts(head, Body::new(body.inspect_frame(move |_| shown.count())))
     }
 }
 
