@@ -4,6 +4,9 @@
 //! entry in the log, slowly, and reports the hash. Unlike in etcd this is on by default, and a
 //! member that differs from the majority exits while the others continue.
 //!
+//! A check writes to the log, so it follows a client's write. In an idle cluster each member hashes
+//! its store by itself, and the leader starts a check only if the members report different hashes.
+//!
 //! Replicas do not count toward the majority, since they could outvote the voters.
 //!
 //! A member exits if an automatic alarm names it, or if it finds that its own hash differs from the
@@ -17,9 +20,9 @@ use tracing::{debug, warn};
 
 use crate::kv::{
     ALARMS_MAX, Alarm, AlarmAction, AlarmKind, AlarmRequest, HashCheckRequest, HashCheckScan,
-    HashReportRequest, Store,
+    HashReportRequest, HashScan, Store,
 };
-use crate::node::RequestError;
+use crate::node::{IdleHash, RequestError};
 use crate::os::timer::sleep_aligned;
 use crate::raft::Index;
 
@@ -42,11 +45,53 @@ pub(crate) enum Divergence {
     AlarmOnly,
 }
 
+/// When a member starts a check, and when it hashes its store by itself.
+struct Schedule {
+    interval: Option<Duration>,
+    began: Instant,
+    /// Whether an interval has ended since this member's last check.
+    is_due: bool,
+    revision: i64,
+}
+
+/// What a member sees at one poll.
+#[derive(Clone, Copy)]
+struct Poll {
+    now: Instant,
+    revision: i64,
+    is_leader: bool,
+    do_idle_hashes_differ: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    StartCheck,
+    HashAlone,
+}
+
+impl Schedule {
+    fn step(&mut self, poll: Poll) -> Option<Step> {
+        let is_written = std::mem::replace(&mut self.revision, poll.revision) != poll.revision;
+        let has_interval_ended = poll.now - self.began >= self.interval?;
+        if has_interval_ended {
+            (self.began, self.is_due) = (poll.now, true);
+        }
+        if self.is_due && poll.is_leader && (is_written || poll.do_idle_hashes_differ) {
+            (self.began, self.is_due) = (poll.now, false);
+            return Some(Step::StartCheck);
+        }
+        (has_interval_ended && !is_written).then_some(Step::HashAlone)
+    }
+}
+
 impl Server {
-    /// Takes part in hash checks. While this member leads, it also starts a check every `interval`,
-    /// if one is given. Returns the evidence once this member's data differs from the majority's.
+    /// Takes part in hash checks. While this member leads, it also starts at most one check in each
+    /// `interval`, if one is given. Returns the evidence once this member's data differs from the
+    /// majority's.
     pub(crate) async fn wait_for_divergence(&self, interval: Option<Duration>) -> Divergence {
-        let (mut began, mut local_report) = (Instant::now(), None);
+        let mut schedule =
+            Schedule { interval, began: Instant::now(), is_due: false, revision: self.revision() };
+        let mut local_report = None;
         loop {
             // Read the alarm before the hashes. One log entry sets both, so the other order could
             // see the alarm and miss the differing hash.
@@ -66,15 +111,41 @@ impl Server {
             if let Err(error) = self.raise_alarm_at_limit().await {
                 warn!(?error, "the members' data differs, but the alarm CORRUPT was not raised");
             }
-            let due = interval.is_some_and(|interval| began.elapsed() >= interval);
-            if due && self.handle().status().leader_confirmed {
-                began = Instant::now();
-                let request = HashCheckRequest { members: self.compared_members(committed) };
-                if let Err(error) = self.write(&Caller::member(), request).await {
-                    warn!(?error, "could not start the periodic corruption check");
+            let is_leader = self.handle().status().leader_confirmed;
+            let do_idle_hashes_differ =
+                is_leader && schedule.is_due && self.do_idle_hashes_differ();
+            let (now, revision) = (Instant::now(), self.revision());
+            match schedule.step(Poll { now, revision, is_leader, do_idle_hashes_differ }) {
+                Some(Step::StartCheck) => {
+                    let request = HashCheckRequest { members: self.compared_members(committed) };
+                    if let Err(error) = self.write(&Caller::member(), request).await {
+                        warn!(?error, "could not start the periodic corruption check");
+                    }
                 }
+                Some(Step::HashAlone) => {
+                    let idle_hash = self.hash_alone().await;
+                    self.handle().conditions().idle_hash = idle_hash;
+                }
+                None => {}
             }
         }
+    }
+
+    /// Whether two members have hashed the present state, with different results.
+    fn do_idle_hashes_differ(&self) -> bool {
+        let applied = self.handle().applied_index().0;
+        let members = self.overview.iter().flat_map(|overview| overview.view().members);
+        let reports = members.filter(|it| it.silent.is_none()).filter_map(|member| member.report);
+        let idle_hashes = reports.filter_map(|report| report.conditions.idle_hash);
+        let mut hashes = idle_hashes.filter(|idle| idle.applied == applied).map(|idle| idle.hash);
+        hashes.next().is_some_and(|first| hashes.any(|hash| hash != first))
+    }
+
+    /// A write during this call can give the hash a wrong index. That costs at most a check.
+    async fn hash_alone(&self) -> Option<IdleHash> {
+        let applied = self.handle().applied_index().0;
+        let scan = self.handle().read_store(|store| HashScan::new(0, store)).await.ok()?;
+        Some(IdleHash { applied, hash: self.hash(scan).await.ok()?? })
     }
 
     /// On the leader, raises the `CORRUPT` alarm of a check without a majority, if the check could
@@ -137,7 +208,7 @@ impl Server {
     }
 
     /// Computes the hash. None if a snapshot has replaced the store in the meantime.
-    async fn hash(&self, mut scan: crate::kv::HashScan) -> Result<Option<u32>, Error> {
+    async fn hash(&self, mut scan: HashScan) -> Result<Option<u32>, Error> {
         loop {
             let step = |store: &Store| {
                 if scan.is_of(store) { scan.step(store, STEP_KEYS).map(Some) } else { Ok(None) }
@@ -162,5 +233,44 @@ impl Server {
         self.handle().figures().alarms().into_iter().any(|(alarm, automatic)| {
             automatic && alarm.kind == AlarmKind::Corrupt && is_own(alarm.member)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One letter for each poll: `w` after a write, `d` if idle hashes differ, and `.` otherwise.
+    /// The result has `C` for a check, and `h` for a hash. The interval is three polls.
+    fn steps(polls: &str, is_leader: bool, interval: Option<Duration>) -> String {
+        let (mut now, mut revision) = (Instant::now(), 1);
+        let mut schedule = Schedule { interval, began: now, is_due: false, revision };
+        let step = |letter| {
+            now += POLL_INTERVAL;
+            revision += i64::from(letter == 'w');
+            let do_idle_hashes_differ = letter == 'd';
+            match schedule.step(Poll { now, revision, is_leader, do_idle_hashes_differ }) {
+                Some(Step::StartCheck) => 'C',
+                Some(Step::HashAlone) => 'h',
+                None => '.',
+            }
+        };
+        polls.chars().map(step).collect()
+    }
+
+    #[test]
+    fn check_writes_only_after_a_write_or_if_idle_members_differ() {
+        for (polls, is_leader, expected) in [
+            ("wwwwwwwww", true, "..C..C..C"),
+            (".........", true, "..h..h..h"),
+            ("w........", true, "..h..h..h"),
+            ("....ww...", true, "..h.C..h."),
+            ("...ddd...", true, "..hC..h.."),
+            ("wwwwwwwww", false, "........."),
+            ("...ddd...", false, "..h..h..h"),
+        ] {
+            assert_eq!(steps(polls, is_leader, Some(3 * POLL_INTERVAL)), expected, "{polls}");
+            assert_eq!(steps(polls, is_leader, None), ".........");
+        }
     }
 }

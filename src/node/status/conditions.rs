@@ -47,6 +47,7 @@ pub(crate) struct Conditions {
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
     pub(crate) log: Option<LogOutline>,
+    pub(crate) idle_hash: Option<IdleHash>,
     /// For each port, the first expiry of a certificate that it needs, in seconds since 1970.
     pub(crate) certificates: BTreeMap<String, i64>,
     /// For each port whose first expiry is a CA's, the subject of that CA.
@@ -85,6 +86,14 @@ pub(crate) struct Conditions {
     pub(crate) rank: Rank,
     /// The member's pod is deleted, and the preStop hook keeps it running.
     pub(crate) is_deleted: bool,
+}
+
+/// The hash that a member has computed of its store while no client wrote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IdleHash {
+    /// The index of the store's last entry.
+    pub(crate) applied: u64,
+    pub(crate) hash: u32,
 }
 
 impl Conditions {

@@ -59,6 +59,29 @@ async fn corrupt_members(cluster: &mut Cluster, id: u64) -> Result<Vec<u64>, Str
     Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_members_with_equal_data_write_nothing() {
+    let (mut cluster, _) = killed(Options::default().long_timeouts()).await;
+    restart_with_hash_checks(&mut cluster);
+    let lead = cluster.settled().await;
+    let client = cluster.client(lead.id).clone();
+    let last_index = async || client.status().await.expect("a status").raft_index;
+    // This takes longer than the members need to hash their stores and to exchange the hashes.
+    let quiet = std::time::Duration::from_secs(8);
+    let idle = eventually("a time without any entry", async || {
+        let before = last_index().await;
+        tokio::time::sleep(quiet).await;
+        (last_index().await == before).then_some(before).ok_or_else(|| format!("{before}"))
+    })
+    .await;
+    client.surely_put("key", "").await;
+    eventually("a check after the write", async || match last_index().await - idle {
+        5.. => Ok(()),
+        entries => Err(format!("{entries} entries")),
+    })
+    .await;
+}
+
 /// The other members keep serving, and list a `CORRUPT` alarm for the diverged member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_member_exits_and_majority_continues() {
@@ -207,8 +230,8 @@ async fn diverged_replica_exits_without_an_alarm() {
     cluster.kill(2);
     alter(&mut cluster, header.cluster_id, 2);
     cluster.kill(1);
-    cluster.member(1).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
     for id in [1, 2] {
+        cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
         cluster.restart(id);
     }
     let end = cluster.member(2).exit(TIMEOUT).await;
