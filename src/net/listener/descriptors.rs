@@ -16,11 +16,11 @@ use crate::telemetry::log_detail::detail;
 const RESERVE: u64 = 150;
 /// How many of the reserved file descriptors (`RESERVE`) are for incoming peer connections.
 const PEERS: u64 = 64;
-/// From this file descriptor limit upwards, the reserve that clients cannot use is multiplied by
-/// [`AMPLE_FACTOR`]. Large clusters need the larger reserve: each member opens four connections to
-/// every other member, and with replicas there can be more than twenty members.
+/// From this file descriptor limit upwards, the reserve is multiplied by [`AMPLE_FACTOR`], which
+/// suffices for the largest cluster. Each member keeps four connections to every other member, and
+/// opens two more for a snapshot and for forwarded calls.
 const AMPLE_LIMIT: u64 = 4096;
-const AMPLE_FACTOR: u64 = 3;
+const AMPLE_FACTOR: u64 = 6;
 
 /// The maximum size to which the kernel's file descriptor table is grown in advance.
 const PREPARED_MAX: i32 = 65_535;
@@ -91,6 +91,7 @@ fn grow_descriptor_table(descriptors: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::MEMBERS_MAX;
 
     #[test]
     fn descriptor_table_is_grown_in_advance() {
@@ -102,10 +103,17 @@ mod tests {
 
     #[test]
     fn client_connection_limit_is_the_file_descriptor_limit_minus_a_reserve() {
-        assert_eq!(ConnectionLimits::of(4096), ConnectionLimits { clients: 3646, peers: 192 });
+        assert_eq!(ConnectionLimits::of(4096), ConnectionLimits { clients: 3196, peers: 384 });
         assert_eq!(ConnectionLimits::of(1024), ConnectionLimits { clients: 874, peers: 64 });
         assert_eq!(ConnectionLimits::of(256), ConnectionLimits { clients: 128, peers: 54 });
         assert_eq!(ConnectionLimits::of(0), ConnectionLimits { clients: 1, peers: 1 });
+    }
+
+    #[test]
+    fn ample_reserve_holds_all_connections_of_the_largest_cluster() {
+        let (limits, each_way) = (ConnectionLimits::of(AMPLE_LIMIT), 6 * (MEMBERS_MAX - 1));
+        let for_files = AMPLE_LIMIT as usize - limits.clients - limits.peers - each_way;
+        assert!(limits.peers >= each_way && for_files >= (RESERVE - PEERS) as usize, "{limits:?}");
     }
 
     #[test]
