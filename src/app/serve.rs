@@ -36,7 +36,7 @@ use crate::raft::Attributes;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::round::Token;
-use crate::start::security::{Security, root_password};
+use crate::start::security::Security;
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::metrics::{Metrics, Task};
 use crate::telemetry::trace::Tracer;
@@ -279,10 +279,7 @@ impl Clients {
         let tokens = authentication::tokens(&runtime, config, security.client.clone())?;
         let passwords = authentication::passwords(config)?;
         let operations = operations.with_authentication(tokens, passwords);
-        if let Some(password) = root_password(config)? {
-            authentication::warn_of_stray_characters(config, &password);
-            runtime.spawn(operations.clone().keep_authentication_on(password));
-        }
+        authentication::root_password::start(&runtime, config, &operations, &overview, security)?;
         guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations, metrics);
         corruption::start(&runtime, config, identity, operations.clone(), disk, host, stop_reason);

@@ -49,7 +49,7 @@ pub use event::{Effect, Event, LeaseRequest, PeerTable};
 #[cfg(test)]
 pub(crate) use for_tests::TestEnds;
 pub use status::Status;
-pub(crate) use status::conditions::IdleHash;
+pub(crate) use status::conditions::{ConfiguredPassword, IdleHash};
 pub(crate) use status::entry_times::{EntryTime, EntryTimes, Interval};
 pub(crate) use status::load::{CallSample, LoadHistory, LoadSample};
 pub use status::members::Member;

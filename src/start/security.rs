@@ -2,8 +2,10 @@
 //! In a pod, also watches the root password, from which the peer secret is derived.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use tracing::{info, warn};
 use crate::config::{Config, Endpoint, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
+use crate::os::sync::MutexExt;
 use crate::os::threads::start_thread;
 use crate::transport::{self, PeerClient, PeerSecret};
 
@@ -36,6 +39,23 @@ pub(crate) struct Security {
     /// The client for all calls to other members, with a shared address cache. Its secret also
     /// authenticates callers of the peer port, with or without TLS.
     pub(crate) client: PeerClient,
+    pub(crate) shared_password: SharedPassword,
+}
+
+/// Root's password, while all members are known to be configured with it. Clones share the value.
+#[derive(Clone, Default)]
+pub(crate) struct SharedPassword(Arc<Mutex<Option<String>>>);
+
+impl SharedPassword {
+    pub(crate) fn set(&self, password: Option<String>) {
+        *self.0.locked() = password;
+    }
+}
+
+impl fmt::Debug for SharedPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SharedPassword")
+    }
 }
 
 impl Security {
@@ -95,16 +115,17 @@ impl Security {
         if !watchers.is_empty() {
             start_thread("certificates", move || follow(watchers))?;
         }
+        let shared_password = SharedPassword::default();
         if let Some(secret) = secret.clone().filter(|_| pod::derives_secret(config)) {
             secret.follow(&secret.clone());
-            let config = config.clone();
-            start_thread("peer-secret", move || follow_password(&config, &secret))?;
+            let (config, shared) = (config.clone(), shared_password.clone());
+            start_thread("peer-secret", move || follow_password(&config, &secret, &shared))?;
         }
         let dialer = match &peers {
             Some(port) => Dialer::secured(Dialling::Members(port.clone())),
             None => Dialer::plain(),
         };
-        Ok(Self { clients, peers, client: PeerClient { dialer, secret } })
+        Ok(Self { clients, peers, client: PeerClient { dialer, secret }, shared_password })
     }
 
     /// The ports with TLS, each with its name in metrics and advice.
@@ -207,22 +228,24 @@ fn follow(mut watchers: Vec<Watcher>) {
 }
 
 /// Polls the root password. When it changes, derives the new peer secret, and accepts that secret
-/// too without a restart.
+/// too without a restart. Once all members have the new password, drops the earlier secrets.
 ///
 /// Example: the password changes, and then pod 3 loses its volume. Pod 3 can derive only the new
 /// secret, so the running pods 1 and 2 must accept it.
-fn follow_password(config: &Config, secret: &PeerSecret) {
+fn follow_password(config: &Config, secret: &PeerSecret, shared: &SharedPassword) {
     while !secret.is_unused() {
         thread::sleep(POLL_INTERVAL);
+        let shared = shared.0.locked().clone();
         // Ignore read errors: the kubelet may be replacing the file, and the next poll retries.
-        if let (Ok(true), Some(file)) = (pod::derive_secret(config), &config.peer_secret_file)
-            && let Ok(newer) = read_secret(file)
+        let has_changed = pod::derive_secret(config, shared.as_deref()).unwrap_or(false);
+        // Follow an unchanged file too, because that drops the secrets adopted from other pods.
+        if (has_changed || shared.is_some())
+            && let Some(Ok(newer)) = config.peer_secret_file.as_deref().map(read_secret)
         {
             secret.follow(&newer);
-            info!(
-                "root's password has changed; the peer secret derived from the new password is \
-                accepted too"
-            );
+        }
+        if has_changed {
+            info!("the peer secrets have been updated after a change of root's password");
         }
     }
 }

@@ -10,6 +10,8 @@
 //! is being deleted never sees the new password, and a pod with an empty volume never saw the old
 //! one. So a pod also sends its earlier secrets, and a call is accepted if any of them matches. If
 //! the caller has the callee's current secret, the callee also adopts the caller's earlier secrets.
+//! Such a secret may thus stem from a retired password. It opens the port, but proves nothing: the
+//! caller must pass the same checks as at a port without a secret.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -137,7 +139,7 @@ pub(crate) fn guard(routes: Routes, secret: PeerSecret) -> Routes {
         let is_open = request.uri().path().starts_with("/grpc.health.v1.Health/");
         let has_secret = secret.is_in(request.headers());
         if let Some(connection) = request.extensions_mut().get_mut::<PeerConnection>() {
-            connection.has_secret = has_secret;
+            connection.has_secret = has_secret && !secret.0.locked().is_derived;
         }
         let checked =
             if is_open || has_secret { Ok(request) } else { Err(refusal(&request, &refusals)) };
@@ -223,20 +225,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peer_call_that_carries_the_cluster_secret_is_authenticated() {
+    async fn peer_call_that_carries_the_secret_is_authenticated_unless_that_is_derived() {
         let answer = |Extension(connection): Extension<PeerConnection>| async move {
             if connection.is_authenticated() { StatusCode::ACCEPTED } else { StatusCode::FORBIDDEN }
         };
         let router = axum::Router::new().route("/", axum::routing::get(answer));
-        let secret = PeerSecret::parse(NEW.as_bytes()).unwrap();
-        let mut metadata = MetadataMap::new();
-        secret.sign(&mut metadata);
-        let mut request = Request::new(axum::body::Body::empty());
-        *request.headers_mut() = metadata.into_headers();
-        request.extensions_mut().insert(PeerConnection::default());
-        let guarded = guard(Routes::from(router), secret).into_axum_router();
-        let response = guarded.oneshot(request).await.expect("infallible");
-        assert_eq!(response.status(), StatusCode::ACCEPTED);
+        for (is_derived, status) in [(false, StatusCode::ACCEPTED), (true, StatusCode::FORBIDDEN)] {
+            let secret = PeerSecret::parse(NEW.as_bytes()).unwrap();
+            if is_derived {
+                secret.follow(&secret.clone());
+            }
+            let mut metadata = MetadataMap::new();
+            secret.sign(&mut metadata);
+            let mut request = Request::new(axum::body::Body::empty());
+            *request.headers_mut() = metadata.into_headers();
+            request.extensions_mut().insert(PeerConnection::default());
+            let guarded = guard(Routes::from(router.clone()), secret).into_axum_router();
+            assert_eq!(guarded.oneshot(request).await.expect("infallible").status(), status);
+        }
     }
 
     #[test]

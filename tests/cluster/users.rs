@@ -3,6 +3,7 @@
 
 use futures_util::future::join_all;
 use harness::http::Exchange;
+use harness::steps::console::doctor_says;
 use harness::steps::users::{PUT, call, done, login, refused, with_users};
 use harness::{Cluster, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb::AuthenticateRequest;
@@ -87,6 +88,21 @@ async fn pending_logins_do_not_hold_oversized_names_or_passwords_in_memory() {
     }
     let grown = cluster.member(1).memory_bytes().saturating_sub(before);
     assert!(grown < (LOGINS * LONG_BYTES / 2) as u64, "{grown} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changed_root_password_is_reported_until_it_is_in_force() {
+    let (mut cluster, _) = with_users(Options::single()).await;
+    cluster.stop(1).await;
+    cluster.member(1).set("RAFT_ROOT_PASSWORD", "new");
+    cluster.restart(1);
+    cluster.member(1).logged("is not in force: root has another password").await;
+    doctor_says(cluster.member(1), 1, "The configured root password is not in force").await;
+
+    let root = login(&mut cluster, 1, "root").await;
+    done(&mut cluster, 1, "auth/user/changepw", &root, r#"{"name":"root","password":"new"}"#).await;
+    cluster.member(1).logged("the configured root password is in force").await;
+    doctor_says(cluster.member(1), 0, "sees nothing that needs attention").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,7 @@ use crate::node::Handle;
 use crate::os::sync::MutexExt;
 use crate::os::threads::off_loop;
 use crate::raft::NodeId;
-use crate::start::Identity;
+use crate::start::{Identity, pod};
 use crate::transport::PeerClient;
 
 pub(in crate::app) fn of(
@@ -53,7 +53,8 @@ fn admission(config: &Config, identity: &Identity, handle: &Handle) -> Admission
         follows_etcd: identity.is_launched && config.pod.is_none(),
         guards_clients: demands_certificates || config.root_password.is_some(),
     };
-    let pod = config.pod.clone();
+    // Pods that have root's password must prove it, so that a retired one admits no pod.
+    let pod = config.pod.clone().filter(|_| !pod::derives_secret(config));
     let is_pod =
         move |address: &HostPort| pod.as_ref().is_some_and(|pod| pod.address.is_sibling(address));
     Admission::new(policy, Box::new(is_pod), root_hash(handle.clone()))

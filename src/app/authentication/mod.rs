@@ -3,6 +3,7 @@
 
 mod clocks;
 pub(super) mod guards;
+pub(super) mod root_password;
 
 use std::fs;
 use std::io::{self, Write};
@@ -60,7 +61,7 @@ pub(super) fn faults_of_secrets(config: &Config) -> Vec<String> {
 
 /// Warns if root's password has characters that a person would not type. They are not trimmed,
 /// because a password may have them on purpose.
-pub(super) fn warn_of_stray_characters(config: &Config, password: &str) {
+fn warn_of_stray_characters(config: &Config, password: &str) {
     let is_file = matches!(config.root_password, Some(RootPassword::File(_)));
     let variable = if is_file { ROOT_PASSWORD_FILE } else { ROOT_PASSWORD };
     if let Some(stray) = stray_characters(password) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use crate::kv::{self, Access, AuthRequest, AuthResponse, ROOT};
+use crate::kv::{self, Access, AuthRequest, AuthResponse, Credential, ROOT};
 
 use super::super::{Error, Outcome, Server};
 use super::Caller;
@@ -92,10 +92,20 @@ impl Server {
 
     /// Whether the user `root` exists, and does not have `password`.
     async fn has_other_password(&self, password: &str) -> Result<bool, Error> {
-        let Some(root) = self.handle.read_store(|store| store.auth().credential(ROOT)).await else {
-            return Ok(false);
-        };
-        Ok(!self.passwords.verify(None, password.to_owned(), Some(root.password_hash)).await?)
+        let Some(root) = self.root_credential().await else { return Ok(false) };
+        Ok(!self.is_password_of(&root, password).await?)
+    }
+
+    pub(crate) async fn root_credential(&self) -> Option<Credential> {
+        self.handle.read_store(|store| store.auth().credential(ROOT)).await
+    }
+
+    pub(crate) async fn is_password_of(
+        &self,
+        user: &Credential,
+        password: &str,
+    ) -> Result<bool, Error> {
+        self.passwords.verify(None, password.to_owned(), Some(user.password_hash.clone())).await
     }
 
     /// Turns authentication off, unless this member would turn it on again.

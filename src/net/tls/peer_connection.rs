@@ -78,7 +78,7 @@ pub(crate) struct PeerConnection {
     pub(crate) address: Option<SocketAddr>,
     /// The certificate of the other side; none on a port without TLS.
     pub(crate) certificate: Option<PresentedCertificate>,
-    /// Whether this call contains the secret that the members share.
+    /// Whether this call contains a secret that only members have.
     pub(crate) has_secret: bool,
     /// The streams that members have opened on this connection.
     pub(crate) member_streams: MemberStreams,

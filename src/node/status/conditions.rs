@@ -77,6 +77,8 @@ pub(crate) struct Conditions {
     pub(crate) could_form_alone: bool,
     /// For that reason, the member adds no second member to its cluster.
     pub(crate) refuses_growth: bool,
+    /// `None` if the member has no root password, or has not compared it yet.
+    pub(crate) root_password: Option<ConfiguredPassword>,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
     pub(crate) refused_applicants: Applicants,
@@ -94,6 +96,16 @@ pub(crate) struct IdleHash {
     /// The index of the store's last entry.
     pub(crate) applied: u64,
     pub(crate) hash: u32,
+}
+
+/// Whether a member's `RAFT_ROOT_PASSWORD` is root's password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ConfiguredPassword {
+    /// Root got this password at the given revision of users and roles.
+    InForce {
+        revision: u64,
+    },
+    NotInForce,
 }
 
 impl Conditions {

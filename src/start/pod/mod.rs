@@ -27,7 +27,7 @@ pub(crate) fn prepare(config: &Config) -> Result<(), StartError> {
     // Check before writing, so that a start as the wrong user leaves no unreadable files behind.
     volume::check_layout(config, pod)?;
     declaration::forget_deletion(pod).map_err(volume::failed("clean", &pod.volume))?;
-    derive_secret(config).map(drop)
+    derive_secret(config, None).map(drop)
 }
 
 /// Moves any old data directory aside, and records the `chosen` member on the volume.

@@ -173,8 +173,12 @@ pub(crate) fn derives_secret(config: &Config) -> bool {
 
 /// Derives the peer secret from the root password, if `RAFT_PEER_SECRET_FILE` is the volume's
 /// `peer-secret` file. All pods then get the same secret, however the chart is rendered. Returns
-/// whether the secret has changed.
-pub(in crate::start) fn derive_secret(config: &Config) -> Result<bool, StartError> {
+/// whether the file has changed. The secrets from before the password that all members have
+/// (`shared`) are dropped, because no member sends them any more.
+pub(in crate::start) fn derive_secret(
+    config: &Config,
+    shared: Option<&str>,
+) -> Result<bool, StartError> {
     let Some(pod) = config.pod.as_ref().filter(|_| derives_secret(config)) else {
         return Ok(false);
     };
@@ -188,28 +192,32 @@ pub(in crate::start) fn derive_secret(config: &Config) -> Result<bool, StartErro
         })?,
     };
     let earlier = read(&RealFileSystem, &path)?.unwrap_or_default();
-    let secrets = with_secret(&earlier, &pod.address.domain, &password);
-    // Write only if the secret has changed, so that a member can start on a full disk.
-    if secrets.lines().next() == earlier.lines().next() {
+    let secrets = with_secret(&earlier, &pod.address.domain, &password, shared);
+    // Write only if the secrets have changed, so that a member can start on a full disk.
+    if secrets == earlier {
         Ok(false)
     } else {
         replace(&RealFileSystem, &path, &secrets, 0o600).map(|()| true)
     }
 }
 
-fn with_secret(earlier: &str, domain: &str, password: &str) -> String {
+fn with_secret(earlier: &str, domain: &str, password: &str, shared: Option<&str>) -> String {
+    let (secret, shared) = (secret_of(domain, password), shared.map(|it| secret_of(domain, it)));
+    let earlier = earlier.lines().filter(|line| !line.is_empty() && *line != secret);
+    let mut lines: Vec<_> =
+        [secret.as_str()].into_iter().chain(earlier).take(SECRETS_MAX).collect();
+    if let Some(at) = lines.iter().position(|line| Some(*line) == shared.as_deref()) {
+        lines.truncate(at + 1);
+    }
+    lines.into_iter().flat_map(|line| [line, "\n"]).collect()
+}
+
+fn secret_of(domain: &str, password: &str) -> String {
     let hash = Sha256::digest(format!("{domain}\n{}\n", password.trim_end_matches('\n')));
-    let secret = hash.iter().fold(String::new(), |mut hex, byte| {
+    hash.iter().fold(String::new(), |mut hex, byte| {
         write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
         hex
-    });
-    let earlier = earlier.lines().filter(|line| !line.is_empty() && *line != secret);
-    [secret.as_str()]
-        .into_iter()
-        .chain(earlier)
-        .take(SECRETS_MAX)
-        .flat_map(|line| [line, "\n"])
-        .collect()
+    })
 }
 
 fn read(fs: &impl FileSystem, path: &Path) -> Result<Option<String>, StartError> {
@@ -256,8 +264,23 @@ mod tests {
     fn peer_secret_file_holds_the_derived_secret_and_three_older_secrets() {
         // printf '%s\n' m.n.svc first | sha256sum
         let secret = "9b3380acacfe66964ab77de30be6f9025b03a46aa618cb3f60f249094b4f1ca5\n";
-        assert_eq!(with_secret("", "m.n.svc", "first\n"), secret);
+        assert_eq!(with_secret("", "m.n.svc", "first\n", None), secret);
         let earlier = format!("a\n\n{secret}b\nc\nd\n");
-        assert_eq!(with_secret(&earlier, "m.n.svc", "first"), format!("{secret}a\nb\nc\n"));
+        assert_eq!(with_secret(&earlier, "m.n.svc", "first", None), format!("{secret}a\nb\nc\n"));
+    }
+
+    #[test]
+    fn secrets_from_before_the_shared_password_are_dropped() {
+        let file = |passwords: &[&str]| {
+            passwords.iter().map(|password| secret_of("m", password) + "\n").collect::<String>()
+        };
+        for (password, shared, expected) in [
+            ("second", "second", &["second"][..]),
+            ("third", "second", &["third", "second"]),
+            ("second", "unknown", &["second", "first"]),
+        ] {
+            let found = with_secret(&file(&["second", "first"]), "m", password, Some(shared));
+            assert_eq!(found, file(expected), "{password} {shared}");
+        }
     }
 }

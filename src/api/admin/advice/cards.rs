@@ -42,6 +42,7 @@ pub(super) const ALL: &[Card] = &[
     RESTORE_UNVERIFIED,
     FORMS_ALONE,
     FORMS_ALONE_BY_FLAGS,
+    ROOT_PASSWORD,
     APPLICANT_REFUSED,
     UNDIALLED,
     HALTED,
@@ -300,6 +301,18 @@ pub(super) const FORMS_ALONE: Card = Card {
 
 /// etcd's own procedure for growth leaves the first member's flags like this.
 pub(super) const FORMS_ALONE_BY_FLAGS: Card = Card { severity: Severity::Warning, ..FORMS_ALONE };
+
+pub(super) const ROOT_PASSWORD: Card = Card {
+    kind: "root-password",
+    severity: Severity::Warning,
+    title: "The configured root password is not in force",
+    effect: "Root logs in with another password. If you meant to retire that one, it still works.",
+    remedy: "To put the configured password in force, log in as root with the other password, and \
+             run `etcdctl user passwd root`. Otherwise put root's present password into \
+             RAFT_ROOT_PASSWORD and restart the member, or put it into RAFT_ROOT_PASSWORD_FILE.",
+    command: None,
+    manual: "docs/security.md#users-and-roles",
+};
 
 pub(super) const APPLICANT_REFUSED: Card = Card {
     kind: "applicant-refused",

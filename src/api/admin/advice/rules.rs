@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 
 use crate::handlers::{ClusterView, MemberView};
 use crate::kv::{Alarm, AlarmKind};
-use crate::node::MemberReport;
+use crate::node::{ConfiguredPassword, MemberReport};
 use crate::raft::NodeId;
 use crate::telemetry::metrics::{ArchiveReport, Task};
 
@@ -279,6 +279,13 @@ impl Advisor<'_> {
                 &cards::FORMS_ALONE_BY_FLAGS
             };
             self.find(card, id, "is the only initial member in its own settings");
+        }
+        if conditions.root_password == Some(ConfiguredPassword::NotInForce) {
+            self.find(
+                &cards::ROOT_PASSWORD,
+                id,
+                "is configured with a password that is not root's",
+            );
         }
         if conditions.is_restore_unverified {
             let predicate = "has RAFT_RESTORE set to an archive, or to a file that it cannot read";

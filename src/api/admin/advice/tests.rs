@@ -8,7 +8,9 @@ use crate::kv::{Alarm, AlarmKind};
 use crate::node::replica_lag::ReplicaLag;
 use crate::node::status::conditions::Conditions;
 use crate::node::survey::{Application, Occupant};
-use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
+use crate::node::{
+    CallSample, ConfiguredPassword, Handle, LoadHistory, LoadSample, Member, MemberReport,
+};
 use crate::raft::{Index, NodeId};
 use crate::telemetry::metrics::{ArchiveReport, Task};
 
@@ -415,6 +417,13 @@ fn founder_that_could_form_alone_is_critical_unless_it_runs_with_etcds_flags() {
         let [card] = &advice[..] else { panic!("{advice:?}") };
         assert_eq!((&card.kind[..], card.severity), ("forms-alone", severity));
     }
+}
+
+#[test]
+fn advice_reports_a_configured_root_password_only_if_it_is_not_in_force() {
+    let with = |found| with_report(|report| report.conditions.root_password = Some(found));
+    let found = [ConfiguredPassword::InForce { revision: 3 }, ConfiguredPassword::NotInForce];
+    assert_eq!(found.map(with), ["", "root-password"]);
 }
 
 #[test]
