@@ -68,7 +68,7 @@ pub(super) const LOSS_OF_A_MAJORITY: Procedure = Procedure {
 pub(super) const VOLUME_SNAPSHOTS: Procedure = Procedure {
     page: "recovery.md",
     heading: "Volume snapshots of all members",
-    steps: &[restore_volumes, choose_newest, start_chosen_first, restart_clients],
+    steps: &[restore_volumes, continue_from_newest],
 };
 
 pub(super) const RESTORE: Procedure = Procedure {
@@ -284,16 +284,16 @@ fn restore_volumes(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     operator.wait(0)
 }
 
-fn start_chosen_first(operator: &mut Operator, notes: &mut Notes) -> Outcome {
+/// An operator who is not careful may just start the members, with the newest one first.
+fn continue_from_newest(operator: &mut Operator, notes: &mut Notes) -> Outcome {
+    if operator.is_careful || operator.world.rng.one_in(2) {
+        return operator.follow(&LOSS_OF_A_MAJORITY, operator.notes());
+    }
+    choose_newest(operator, notes)?;
     notes.chosen.into_iter().for_each(|at| operator.restart(at));
     operator.wait(500)?;
     notes.reached.iter().for_each(|at| operator.world.start(*at));
     operator.wait(1500)
-}
-
-/// Does nothing, because the simulated clients have no caches to reset.
-fn restart_clients(operator: &mut Operator, _: &mut Notes) -> Outcome {
-    operator.wait(0)
 }
 
 fn stop_and_empty(operator: &mut Operator, notes: &mut Notes) -> Outcome {
