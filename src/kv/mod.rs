@@ -104,7 +104,7 @@ pub(crate) use read::hash::{HashCheckScan, HashScan};
 pub(crate) use read::live_scan::LiveScan;
 pub use read::range::RangeScan;
 pub(crate) use read::txn_scan::TxnScan;
-pub(crate) use snapshot::bump::{is_ahead_of_clock, raised_revision, reverted_revision};
+pub(crate) use snapshot::bump::{is_ahead_of_clock, raised_revision};
 pub use snapshot::error::SnapshotError;
 pub(crate) use snapshot::foreign::{ForeignVersions, Placeholder};
 pub(crate) use snapshot::live::LiveSnapshot;

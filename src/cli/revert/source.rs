@@ -12,7 +12,7 @@ use crate::backup::{Backup, OnDisk};
 use crate::config::Config;
 use crate::etcd::data_dir::{NewDirectory, Position};
 use crate::etcd::launcher::RevertFlags;
-use crate::kv::{Envelope, LogPosition, Machine, reverted_revision};
+use crate::kv::{Envelope, LogPosition, Machine, raised_revision};
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId, Entry, EntryId, Index, NodeId, Payload};
 use crate::start::cause::Cause;
@@ -259,42 +259,62 @@ fn of_backup(
     };
     check_owner(config, &cluster, member_id)?;
     let saved_at = Position { term: term.max(1), index: index.max(1) };
-    let (machine, last) = bumped(config, &cluster, Machine::restore(store, index), saved_at)?;
-    let store = machine.store();
-    let expected = (store.revision(), store.live_keys() as u64);
-    let mut directory = NewDirectory::new(cluster, member_id, last, store);
+    let (machine, mut directory) =
+        bumped(config, cluster, member_id, Machine::restore(store, index), saved_at, &mut notes)?;
+    let expected = (machine.store().revision(), machine.store().live_keys() as u64);
     directory.term = saved_at.term.saturating_add(TERM_GAP);
     Ok(SourceDirectory { directory, expected, machine, notes, _lock: own_lock })
 }
 
 /// Raises the revision of a backup that was saved at the log position `saved_at`, as
-/// `RAFT_RESTORE_BUMP_REVISION` says. Returns the position of etcd's snapshot too.
+/// `RAFT_RESTORE_BUMP_REVISION` says, and adds to the `notes` what the operator must know of that.
+///
+/// By default the revision comes from the clock, so that every later restore exceeds it. Members
+/// without contact cannot agree on a time, so the first voter chooses it, and the others get that
+/// voter's data from etcd.
 fn bumped(
     config: &Config,
-    cluster: &Cluster,
+    cluster: Cluster,
+    member_id: u64,
     machine: Machine,
     saved_at: Position,
-) -> Result<(Machine, Position), Error> {
+    notes: &mut Vec<String>,
+) -> Result<(Machine, NewDirectory), Error> {
     let saved = machine.store().revision();
-    let revision = if config.restore_bump_is_auto {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        reverted_revision(saved, cluster.peers.len(), now)
-    } else {
-        saved.checked_add_unsigned(config.restore_bump_revision)
+    let first_voter = cluster.peers.iter().find(|peer| !peer.is_learner);
+    let revision = match first_voter.filter(|_| config.restore_bump_is_auto) {
+        Some(first) if first.id != member_id => {
+            notes.push(format!(
+                "etcd serves only once the member {} ({}) is reverted and started too. This member \
+                 then gets that member's data, with a higher revision. If that member's machine is \
+                 lost, see \"From a backup\" in docs/from-etcd.md",
+                first.name, first.address
+            ));
+            let directory = NewDirectory::awaiting_snapshot(cluster, member_id, machine.store());
+            return Ok((machine, directory));
+        }
+        Some(_) => raised_revision(saved, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+        None => saved.checked_add_unsigned(config.restore_bump_revision).ok_or_else(|| {
+            Error::refused("the revision would overflow: lower RAFT_RESTORE_BUMP_REVISION")
+        })?,
     };
-    let revision = revision.ok_or_else(|| {
-        Error::refused(
-            "the bump does not give a revision above every earlier one. Check the clock, or set \
-             RAFT_RESTORE_BUMP_REVISION to the same number on all members",
-        )
-    })?;
-    if revision == saved {
-        return Ok((machine, saved_at));
-    }
-    // The raised state is not the one at `saved_at`, so it gets another term. etcd would otherwise
-    // take it for the state of a member that was reverted from its own log.
+    let (machine, last) = if revision == saved {
+        (machine, saved_at)
+    } else {
+        (machine.raised_to(revision), raised_position(saved_at, config.restore_bump_is_auto))
+    };
+    let directory = NewDirectory::new(cluster, member_id, last, machine.store());
+    Ok((machine, directory))
+}
+
+/// The log position of a state whose revision was raised. etcd takes equal positions for equal
+/// states, and replaces any other state by a snapshot.
+///
+/// The term tells the state from that of a member which was reverted from its own log. The index
+/// tells the clock's revision from one that the operator has chosen for the other members.
+fn raised_position(saved_at: Position, is_by_clock: bool) -> Position {
     let term = if saved_at.term > 1 { saved_at.term - 1 } else { 2 };
-    Ok((machine.raised_to(revision), Position { term, ..saved_at }))
+    Position { term, index: saved_at.index.max(3) - u64::from(is_by_clock) }
 }
 
 /// The state that the member would reach by applying its whole log, committed or not.
@@ -416,4 +436,20 @@ fn check_owner(config: &Config, cluster: &Cluster, own_id: u64) -> Result<(), Er
     let others: Vec<_> = others.map(|peer| (peer.name.as_str(), peer.address.as_str())).collect();
     let fault = crossed(config, (&owner.name, &owner.address), &others);
     fault.map_or(Ok(()), |why| Err(Error::Refused(Cause::Crossed(why).explain(config))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn states_with_different_revisions_get_different_log_positions() {
+        for (term, index) in [(1, 1), (1, 2), (2, 3), (7, 9000)] {
+            let saved_at = Position { term, index };
+            let [by_clock, by_number] = [true, false].map(|it| raised_position(saved_at, it));
+            assert!(by_clock.term != term && by_number.term != term, "{saved_at:?}");
+            // The members that await a snapshot have a log of one entry.
+            assert!(1 < by_clock.index && by_clock.index < by_number.index, "{saved_at:?}");
+        }
+    }
 }

@@ -35,6 +35,8 @@ pub(crate) struct NewDirectory {
     /// The id that the member voted for in `term`, or 0 if it has not voted.
     pub(crate) vote: u64,
     pub(crate) tail: Tail,
+    /// The members as the files list them.
+    listed: Cluster,
     database: Export,
 }
 
@@ -50,7 +52,21 @@ impl NewDirectory {
         let database =
             Export::new(store, committed.index, committed.term).for_member_of(&cluster, store);
         let term = committed.term;
-        Self { cluster, member_id, committed, term, vote: 0, tail: Tail::default(), database }
+        let (listed, tail) = (cluster.clone(), Tail::default());
+        Self { cluster, member_id, committed, term, vote: 0, tail, listed, database }
+    }
+
+    /// The directory of a member that must not lead until a leader's snapshot has replaced `store`.
+    ///
+    /// Its log ends at the first entry, and lists the member as a learner. etcd's learners vote but
+    /// never campaign, and the snapshot brings the real roles. It is the only learner there,
+    /// because etcd limits their number.
+    pub(crate) fn awaiting_snapshot(cluster: Cluster, member_id: u64, store: &Store) -> Self {
+        let mut listed = cluster.clone();
+        for peer in &mut listed.peers {
+            peer.is_learner = peer.id == member_id;
+        }
+        Self { cluster, ..Self::new(listed, member_id, Position { term: 1, index: 1 }, store) }
     }
 
     /// The last entry of the log.
@@ -80,14 +96,14 @@ impl NewDirectory {
     }
 
     fn roles(&self) -> ConfState {
-        let (voters, learners) = (self.cluster.voters(), self.cluster.learners());
+        let (voters, learners) = (self.listed.voters(), self.listed.learners());
         ConfState { voters, learners, auto_leave: false }
     }
 
     fn snapshot(&self) -> Vec<u8> {
         let Position { term, index } = self.committed;
         let meta = SnapshotMeta { members: self.roles(), index, term };
-        let v2_store = v2_store(&self.cluster).to_string().into();
+        let v2_store = v2_store(&self.listed).to_string().into();
         let data = SnapshotContent { v2_store, meta }.encode_to_vec();
         SnapshotFile { crc: crc32c::crc32c(&data), data: data.into() }.encode_to_vec()
     }

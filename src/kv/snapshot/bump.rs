@@ -27,10 +27,6 @@ const EPOCH: Duration = Duration::from_hours(490_896);
 /// guards against a clock that is far ahead.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
-/// What a revert of several members from a backup adds to the revision. They cannot agree on a
-/// time, because they do not contact each other. So they add what the clock reaches in 2041.
-const REVERT_BUMP: i64 = 50_000_000_000_000;
-
 const CHUNK_BYTES: usize = 64 << 10;
 
 fn age_ms(now: Duration) -> i64 {
@@ -53,15 +49,6 @@ pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
     } else {
         REVISIONS_PER_MS * age_ms(now)
     }
-}
-
-/// The revision at which etcd starts after a revert of `members` from a backup at `revision`.
-/// `None` if a restore or forced restart before the Unix time `now` may have given a higher one.
-pub(crate) fn reverted_revision(revision: i64, members: usize, now: Duration) -> Option<i64> {
-    if members == 1 {
-        return Some(raised_revision(revision, now));
-    }
-    revision.checked_add(REVERT_BUMP).filter(|raised| is_ahead_of_clock(*raised, now))
 }
 
 impl Machine {
@@ -125,22 +112,5 @@ mod tests {
         let forced_by_0_4 = 7 + 9 * (1_000_000_000 + 10 * age_ms(at(1)));
         assert!(raised_revision(7, at(2)) > forced_twice.max(forced_by_0_4));
         assert!(raised_revision(forced_twice, at(0)) > forced_twice + FALLBACK_BUMP);
-    }
-
-    #[test]
-    fn revert_exceeds_every_restore_before_it_or_gives_no_revision() {
-        let in_year = |year: u64| EPOCH + Duration::from_hours((year - 2026) * 365 * 24);
-        for year in [2026, 2027, 2040] {
-            let reverted = reverted_revision(7, 3, in_year(year));
-            assert_eq!(reverted, Some(7 + REVERT_BUMP), "all members must get the same");
-            let restored = Some(raised_revision(7, in_year(year)));
-            assert!(reverted > restored);
-            assert_eq!(
-                reverted_revision(7, 1, in_year(year)),
-                restored,
-                "one member needs no agreement"
-            );
-        }
-        assert_eq!(reverted_revision(7, 3, in_year(2043)), None);
     }
 }

@@ -2,6 +2,7 @@
 
 use harness::steps::host::Host;
 use harness::tls::Files;
+use harness::{Cluster, Options};
 use rustix::process::Signal;
 
 use super::Shell;
@@ -67,7 +68,8 @@ async fn migration_examples_in_the_manual_run_successfully() {
     hosts.iter_mut().for_each(Host::start_migrated);
     assert_eq!(shell.surely(VALUE).await, "of-etcd\n");
     shell.surely("etcdctl put key saved && etcdctl snapshot save backup.db").await;
-    shell.surely("etcdctl put key later && etcdctl endpoint health --cluster").await;
+    let lost_revision = put(&mut shell, "later").await;
+    shell.surely("etcdctl endpoint health --cluster").await;
     stop(&mut hosts).await;
 
     let plain = format!("--initial-advertise-peer-urls=http://{}", hosts[0].peer_addr);
@@ -84,4 +86,22 @@ async fn migration_examples_in_the_manual_run_successfully() {
     type_everywhere(&mut shell, "--revert=backup.db");
     hosts.iter_mut().for_each(Host::start_etcd);
     assert_eq!(shell.surely(VALUE).await, "saved\n");
+    shell.surely("etcdctl endpoint health --cluster").await;
+    let members = shell.surely("etcdctl member list").await;
+    assert_eq!(members.matches("false").count(), hosts.len(), "all vote: {members}");
+
+    let revision = put(&mut shell, "last").await;
+    let backup = shell.surely("realpath backup.db").await;
+    let options = Options::single().env("RAFT_RESTORE", backup.trim());
+    let mut restored = Cluster::prepare(options).await;
+    restored.restart(1);
+    restored.member(1).logged("ready to serve").await;
+    let restored_revision = restored.status_page(1).await["revision"].as_i64().expect("a number");
+    assert!(lost_revision < revision && revision < restored_revision, "{revision}");
+}
+
+/// Writes `value`, and returns the revision of that write.
+async fn put(shell: &mut Shell, value: &str) -> i64 {
+    let command = format!("etcdctl put key {value} -w fields | awk '/Revision/ {{print $3}}'");
+    shell.surely(&command).await.trim().parse().expect("a revision")
 }

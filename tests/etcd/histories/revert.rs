@@ -20,13 +20,9 @@ use crate::{Fallible, ensure, migration, state, until};
 
 const LEASE: i64 = 98;
 
-/// What a revert from a backup adds to the revision of a cluster with several members.
-const BUMP: i64 = 50_000_000_000_000;
-
 /// What clients see of a member.
 struct Served {
     revision: i64,
-    member_count: usize,
     /// The rest of the state, as text.
     lines: Vec<String>,
 }
@@ -73,12 +69,7 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
     let ours = Box::pin(served(cluster, at)).await?;
     migration::assert_equal(("raft-node", &ours.lines), ("etcd after the revert", &etcds.lines));
     let bump = etcds.revision - ours.revision;
-    match backup {
-        None => assert_eq!(bump, 0),
-        // A single member computes its revision from the time.
-        Some(_) if ours.member_count == 1 => assert!(bump > 0, "{bump}"),
-        Some(_) => assert_eq!(bump, BUMP),
-    }
+    assert!(if backup.is_some() { bump > 0 } else { bump == 0 }, "{bump}");
     tally.add(format!("revert: {:?}", plan.revert), 1);
     Ok(())
 }
@@ -136,7 +127,7 @@ async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Served> {
     }));
     let host = &cluster.hosts[at];
     let revision = until("the revision", async || Session::root(host).await?.revision().await);
-    Ok(Served { revision: revision.await?, member_count: members.len(), lines })
+    Ok(Served { revision: revision.await?, lines })
 }
 
 async fn renew_leases(host: &Host) -> Fallible<()> {
