@@ -110,10 +110,7 @@ impl Command {
         Ok(match reader.u8("command")? {
             1 => Self::Put(read_put(reader)?),
             2 => Self::DeleteRange(read_delete(reader)?),
-            kind @ (3 | 13) => match read_txn(reader, TXN_DEPTH_MAX)? {
-                request if txn_kind(&request) == kind => Self::Txn(request),
-                _ => return Err(DecodeError::Kind { what: "command", kind }),
-            },
+            3 | 13 => Self::Txn(read_txn(reader, TXN_DEPTH_MAX)?),
             4 => Self::Compact(CompactionRequest { revision: reader.i64("revision")? }),
             5 => Self::LeaseGrant(LeaseGrantRequest {
                 id: LeaseId(reader.i64("lease")?),
@@ -201,9 +198,9 @@ impl Command {
     }
 }
 
-/// The kind byte of a transaction: 3, or 13 if it exceeds the default operation limit. Release
-/// 0.1.0 would reject such a transaction at apply time and diverge from the other members. An
-/// unknown kind makes that release halt instead.
+/// The kind byte of a transaction: 3, or 13 if it exceeds the default operation limit. Both are
+/// read alike. But release 0.7.0 halts before such a transaction of kind 3, so only a release that
+/// shares no cluster with 0.7.0 can stop writing 13 (ADR 24).
 fn txn_kind(request: &TxnRequest) -> u8 {
     if txn_ops(request) <= TXN_OPS_MAX { 3 } else { 13 }
 }

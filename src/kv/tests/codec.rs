@@ -92,14 +92,11 @@ fn understood(start: &[u8]) -> Vec<u8> {
     (0..=u8::MAX).filter(is_understood).collect()
 }
 
-/// Members of the first release halt at any command that is not listed here. A new command must not
-/// be written until all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
+/// Members of the previous release halt at any command that is not listed here. A new command must
+/// not be written until all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
 fn command_decoder_accepts_only_the_command_kinds_and_flags_already_released() {
-    // Command kind 13 is the only one that the first release does not understand. It is written
-    // only if an operator raises the operation limit.
-    const LARGE_TXN: u8 = 13;
-    let kinds: Vec<u8> = (1..=7).chain(10..=12).chain([LARGE_TXN]).chain(20..=37).collect();
+    let kinds: Vec<u8> = (1..=7).chain(10..=13).chain(20..=37).collect();
     assert_eq!(understood(b"\x01"), kinds);
     let parts: [(&str, &[u8], RangeInclusive<u8>); 13] = [
         ("version", b"", 1..=3),
@@ -118,6 +115,20 @@ fn command_decoder_accepts_only_the_command_kinds_and_flags_already_released() {
     ];
     for (what, start, known) in parts {
         assert_eq!(understood(start), known.collect::<Vec<u8>>(), "{what}");
+    }
+}
+
+#[test]
+fn transaction_of_any_size_is_read_from_both_of_its_kinds() {
+    for (operations, written_kind) in [(128, 3), (129, 13)] {
+        let put = RequestOp::Put(PutRequest { key: "key".into(), ..PutRequest::default() });
+        let txn = Command::Txn(TxnRequest { success: vec![put; operations], ..Default::default() });
+        let mut bytes = txn.encode().to_vec();
+        assert_eq!(bytes[1], written_kind);
+        for kind in [3, 13] {
+            bytes[1] = kind;
+            assert_eq!(Command::decode(&bytes.clone().into()).as_ref(), Ok(&txn));
+        }
     }
 }
 

@@ -109,6 +109,9 @@ pub async fn upgrade_and_downgrade_under_load(earlier: PathBuf) {
 
 /// Writes commands of all kinds through the member `id`.
 async fn write_every_command(cluster: &mut Cluster, id: u64) {
+    let gets = [r#"{"request_range":{"key":"YQ=="}}"#; 200].join(",");
+    let long_txn = format!(r#"{{"success":[{{"request_put":{{"key":"YQ=="}}}},{gets}]}}"#);
+    done(cluster, id, "kv/txn", "", &long_txn).await;
     for (path, body) in COMMANDS {
         done(cluster, id, path, "", body).await;
     }
@@ -123,7 +126,7 @@ async fn write_every_command(cluster: &mut Cluster, id: u64) {
 /// Checks that each release applies the other's commands. A member that could not would stop
 /// answering reads, and `same_data` would fail.
 pub async fn commands_are_compatible(earlier: PathBuf) {
-    let options = Options::default().long_timeouts();
+    let options = Options::default().long_timeouts().env("RAFT_MAX_TXN_OPS", "256");
     let (mut cluster, current) = of_the_earlier_release(&earlier, options).await;
     let (newer, older) = (1, 2);
     cluster.stop(newer).await;
