@@ -14,6 +14,9 @@ use crate::storage::{self, Fence, FenceReason, Newer};
 
 use super::Cause;
 
+const OLD_MACHINE: &str = "If this is the old machine of a member that has moved, the following \
+    does not apply: leave it stopped, and erase its data";
+
 impl Cause {
     #[allow(clippy::too_many_lines, reason = "a table")]
     pub fn describe(&self, config: &Config) -> String {
@@ -306,12 +309,12 @@ fn fenced(config: &Config, id: NodeId, fence: &Fence) -> String {
         FenceReason::Contradicted => format!(
             "the leader's log contradicts entries that are committed in {directory}: the volume of \
              another member was rolled back. The leader is {reporter}. {newer}, but this directory \
-             may be the only copy of acknowledged writes"
+             may be the only copy of acknowledged writes. {OLD_MACHINE}"
         ),
         FenceReason::Cloned => format!(
             "{directory} is a clone: {reporter} shows that another process of node {id} runs with \
              the same data directory at the member's address, or that the cluster has removed the \
-             original. {newer}"
+             original. {newer}. {OLD_MACHINE}"
         ),
         FenceReason::ClusterLeft => format!(
             "{reporter} shows that the majority was declared lost, and that a survivor continues \
