@@ -14,8 +14,8 @@ use crate::storage::{self, Fence, FenceReason, Newer};
 
 use super::Cause;
 
-const OLD_MACHINE: &str = "If this is the old machine of a member that has moved, the following \
-    does not apply: leave it stopped, and erase its data";
+const OLD_MACHINE: &str = "If this is the old machine of a member that has moved, leave it \
+    stopped, and erase its data. The rest of this message is for all other cases";
 
 impl Cause {
     #[allow(clippy::too_many_lines, reason = "a table")]
