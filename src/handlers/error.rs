@@ -41,7 +41,7 @@ pub enum Error {
     Learner,
     /// This member cannot serve for the moment. The request had no effect.
     NotReady,
-    /// No member can be added, because the only member could form a new cluster alone.
+    /// No voter can be added, because the only voter could form a new cluster alone.
     FounderFormsAlone,
     /// The data do not fit the quota of the learner that is to be promoted.
     QuotaTooSmall,

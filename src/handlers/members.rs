@@ -94,7 +94,7 @@ pub(crate) enum NotRegistered {
     /// The listed members have lost their data since the rejoining node last saw them, and the
     /// cluster has not noticed. The rejoining node might therefore hold the only copy.
     MembersEmptied(Vec<NodeId>),
-    /// The only member could form a new cluster alone.
+    /// The only voter could form a new cluster alone.
     FounderFormsAlone,
     /// The cluster already has the maximum number of replicas.
     TooManyReplicas,
@@ -155,7 +155,7 @@ impl<S> Membership<S> {
             if self.list().iter().any(|member| member.peer_addr == *address) {
                 return Err(Error::PeerUrlsExist);
             }
-            if self.refuses_growth(&config) {
+            if role != TargetRole::Learner && self.refuses_second_voter(&config) {
                 return Err(Error::FounderFormsAlone);
             }
             let staying =
@@ -172,9 +172,16 @@ impl<S> Membership<S> {
         }
     }
 
-    /// Whether this member is the only one, and has settings that are unsafe beside other members.
-    fn refuses_growth(&self, config: &Configuration) -> bool {
-        config.members().len() == 1 && self.handle.conditions().refuses_growth
+    /// Whether the cluster has only one voter, whose settings are unsafe beside other voters.
+    /// Replicas and learners are harmless, because they cannot take writes without that voter.
+    fn refuses_second_voter(&self, config: &Configuration) -> bool {
+        let Some(voter) = config.voters.first().filter(|_| config.voters.len() == 1) else {
+            return false;
+        };
+        let is_own = *voter == self.handle.status().node_id;
+        let conditions = self.handle.conditions();
+        (is_own && conditions.refuses_growth)
+            || conditions.peers_refusing_growth.contains(&voter.get())
     }
 
     /// Removes a member.
@@ -193,6 +200,10 @@ impl<S> Membership<S> {
         if self.handle.space().is_too_small(id, self.handle.status().node_id) {
             return Err(Error::QuotaTooSmall);
         }
+        let config = self.handle.membership();
+        if config.learners.contains(&id) && self.refuses_second_voter(&config) {
+            return Err(Error::FounderFormsAlone);
+        }
         self.change(Change::Promote(id)).await
     }
 
@@ -209,6 +220,9 @@ impl<S> Membership<S> {
         new_member: NewMember,
     ) -> Result<Registered, NotRegistered> {
         let changes = |config: &Configuration| {
+            if self.refuses_second_voter(config) {
+                return Err(NotRegistered::FounderFormsAlone);
+            }
             // If the member to replace was removed already, the new one is only added.
             let replaces = replaces.filter(|replaced| !config.was_removed(*replaced));
             let (address, role) = (address.to_string(), TargetRole::Voter { replaces });
@@ -261,9 +275,6 @@ impl<S> Membership<S> {
             }
             if new_member == NewMember::Refused {
                 return Err(NotRegistered::NotAdded);
-            }
-            if self.refuses_growth(&config) {
-                return Err(NotRegistered::FounderFormsAlone);
             }
             match self.change_when_ready(changes(&config)?).await {
                 Err(RequestError::Change(ChangeError::Exists | ChangeError::TooMany))

@@ -379,6 +379,9 @@ impl Overview {
         };
         let unreachable_for =
             result.is_err().then(lost).flatten().and_then(|peer| peer.last_contact);
+        if let Ok(report) = &result {
+            self.0.handle.conditions().note_growth_refusal(id.get(), &report.conditions);
+        }
         if let Some(known) = self.polled().get_mut(&id) {
             known.called = false;
             match result {

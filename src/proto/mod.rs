@@ -76,7 +76,7 @@ pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
 /// The metadata key that marks the refusal of an applicant which does not answer at its address.
 pub(crate) const NOT_AT_ADDRESS_KEY: &str = "raft-not-at-address";
 
-/// The metadata key that marks the refusal of a new member by a sole member which could form a new
+/// The metadata key that marks the refusal of a new voter because the only voter could form a new
 /// cluster alone.
 pub(crate) const FORMS_ALONE_KEY: &str = "raft-forms-alone";
 

@@ -60,7 +60,7 @@ pub enum Why {
     NotAdded,
     /// Like `NotAdded`, but root's password would do too.
     NoRootPassword,
-    /// The cluster's only member could form a new cluster alone.
+    /// The cluster's only voter could form a new cluster alone.
     FounderFormsAlone,
     /// The member with this id already has the requested address.
     AddressInUse(NodeId),

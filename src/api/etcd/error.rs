@@ -62,9 +62,9 @@ const fn row(error: Error) -> (Code, &'static str) {
         Error::NotReady => (Code::Unavailable, handlers::NOT_READY),
         Error::FounderFormsAlone => (
             Code::FailedPrecondition,
-            "etcdserver: the only member would form a second cluster if it lost its disk: restart \
+            "etcdserver: the only voter would form a second cluster if it lost its disk: restart \
              it with RAFT_BOOTSTRAP=never and the new member's HOST:PORT in RAFT_JOIN, and then \
-             add the member",
+             repeat the command",
         ),
         Error::QuotaTooSmall => (
             Code::FailedPrecondition,

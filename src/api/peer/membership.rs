@@ -79,8 +79,8 @@ fn status_of(error: NotRegistered) -> Status {
         }
         NotRegistered::FounderFormsAlone => {
             return Status::unavailable(
-                "the cluster's only member would form a second cluster if it lost its disk, so it \
-                 adds no member until it runs with RAFT_BOOTSTRAP=never and RAFT_JOIN",
+                "the cluster's only voter would form a second cluster if it lost its disk, so it \
+                 adds no voter until it runs with RAFT_BOOTSTRAP=never and RAFT_JOIN",
             );
         }
         NotRegistered::TooManyReplicas => {

@@ -75,8 +75,11 @@ pub(crate) struct Conditions {
     pub(crate) is_restore_unverified: bool,
     /// The member's settings would form a cluster of one on an empty directory.
     pub(crate) could_form_alone: bool,
-    /// For that reason, the member adds no second member to its cluster.
+    /// For that reason, its cluster gets no second voter while this member is the only one.
     pub(crate) refuses_growth: bool,
+    /// The peers whose last report had `refuses_growth`. Not sent to peers.
+    #[serde(skip)]
+    pub(crate) peers_refusing_growth: BTreeSet<u64>,
     /// `None` if the member has no root password, or has not compared it yet.
     pub(crate) root_password: Option<ConfiguredPassword>,
     /// The members that ask to be rebuilt, each with the time of its last request.
@@ -112,6 +115,15 @@ impl Conditions {
     /// Whether the member has to get the cluster's data from its peers.
     pub(crate) fn is_empty(&self) -> bool {
         self.lacks_data && !self.is_intact
+    }
+
+    /// Records whether `peer` refuses growth, so that its replicas refuse too.
+    pub(crate) fn note_growth_refusal(&mut self, peer: u64, reported: &Self) {
+        if reported.refuses_growth {
+            self.peers_refusing_growth.insert(peer);
+        } else {
+            self.peers_refusing_growth.remove(&peer);
+        }
     }
 
     /// Forgets the applicants that have stopped asking.

@@ -95,8 +95,8 @@ pub(crate) fn could_form_alone(config: &Config) -> bool {
         && config.force_new_cluster.and_then(ForceNewCluster::member).is_none()
 }
 
-/// Whether a cluster must not grow from a member with these settings alone. With etcd's flags it
-/// may, as in etcd.
+/// Whether a cluster whose only voter has these settings must get no second voter. With etcd's
+/// flags it may, as in etcd.
 ///
 /// Example: the cluster grows to three, and a power failure destroys the first member's disk. That
 /// member starts first, knows no other member, and takes writes as a new cluster.

@@ -45,8 +45,8 @@ pub enum Action {
     DeleteFence,
     /// Configure the member to join at these peer addresses, and never to form a cluster.
     JoinOnly(Vec<String>),
-    /// Restart the sole member at this address so that it joins this node after the loss of its
-    /// disk, and never forms a cluster.
+    /// Restart the only voter of the cluster at this address, so that it joins this node after the
+    /// loss of its disk, and never forms a cluster.
     PrepareFounder(String),
     /// Make new members that were started with another `RAFT_PEERS` join this member's cluster.
     JoinNewMembers,
@@ -194,7 +194,8 @@ impl Action {
                 format!("set RAFT_BOOTSTRAP=never and RAFT_JOIN={}", contacts.join(","))
             }
             Self::PrepareFounder(address) => format!(
-                "restart the member at {address} with RAFT_BOOTSTRAP=never and RAFT_JOIN={}",
+                "restart the only voter of the cluster at {address} with RAFT_BOOTSTRAP=never and \
+                 RAFT_JOIN={}",
                 config.peer_advertise
             ),
             Self::JoinNewMembers => format!(

@@ -220,13 +220,19 @@ async fn doctor_compares_raft_restore_with_the_backup_that_the_cluster_began_wit
 async fn first_member_that_could_form_a_cluster_alone_refuses_growth_or_is_reported() {
     let mut cluster = Cluster::start(Options::single()).await;
     doctor_says(cluster.member(1), 0, HEALTHY).await;
-    let add = r#"{"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#;
-    let refusal =
-        harness::http::post(&cluster.member(1).client_addr, "/v3/cluster/member/add", add).await;
-    assert!(refusal.body.contains("RAFT_BOOTSTRAP=never"), "{}", refusal.body);
-    cluster.join(2, &[1], &[]);
+    cluster.join_replica(3, &[]).await;
+    doctor_says(cluster.member(3), 1, "WARNING").await;
+    for (by, call, body) in
+        [(1, "add", r#"{"peerURLs":["http://127.0.0.1:1"]}"#), (3, "promote", r#"{"ID":3}"#)]
+    {
+        let path = format!("/v3/cluster/member/{call}");
+        let refusal = harness::http::post(&cluster.member(by).client_addr, &path, body).await;
+        assert!(refusal.body.contains("RAFT_BOOTSTRAP=never"), "{}", refusal.body);
+    }
+    cluster.join(2, &[3, 1], &[]);
     let new = cluster.member(2).peer_addr.clone();
     doctor_says(cluster.member(2), 1, &format!("RAFT_BOOTSTRAP=never and RAFT_JOIN={new}")).await;
+    cluster.remove(3, 1).await;
     cluster.voters(&[1], 1).await;
 
     for (bootstrap, code, text) in

@@ -186,6 +186,7 @@ impl World {
                 if let Some((holder, _)) = holder {
                     return Err(Why::AddressInUse(*holder));
                 }
+                // A real member lets a replica in. Here the replica only joins a little later.
                 if config.members().len() == 1
                     && !self.grows_unguarded
                     && refuses_growth(&self.process(via).role.config)

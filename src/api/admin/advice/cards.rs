@@ -41,7 +41,7 @@ pub(super) const ALL: &[Card] = &[
     RESTORE_IGNORED,
     RESTORE_UNVERIFIED,
     FORMS_ALONE,
-    FORMS_ALONE_BY_FLAGS,
+    FORMS_ALONE_MINOR,
     ROOT_PASSWORD,
     APPLICANT_REFUSED,
     UNDIALLED,
@@ -299,8 +299,8 @@ pub(super) const FORMS_ALONE: Card = Card {
     manual: "docs/membership.md#grow-from-one-member",
 };
 
-/// etcd's own procedure for growth leaves the first member's flags like this.
-pub(super) const FORMS_ALONE_BY_FLAGS: Card = Card { severity: Severity::Warning, ..FORMS_ALONE };
+/// For a cluster that may grow like this: one with etcd's flags, or with only one voter.
+pub(super) const FORMS_ALONE_MINOR: Card = Card { severity: Severity::Warning, ..FORMS_ALONE };
 
 pub(super) const ROOT_PASSWORD: Card = Card {
     kind: "root-password",

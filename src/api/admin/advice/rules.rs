@@ -273,10 +273,11 @@ impl Advisor<'_> {
             );
         }
         if conditions.could_form_alone && self.facts.view.members.len() > 1 {
-            let card = if conditions.refuses_growth {
+            let voters = self.facts.view.members.iter().filter(|view| !view.member.learner);
+            let card = if conditions.refuses_growth && voters.count() > 1 {
                 &cards::FORMS_ALONE
             } else {
-                &cards::FORMS_ALONE_BY_FLAGS
+                &cards::FORMS_ALONE_MINOR
             };
             self.find(card, id, "is the only initial member in its own settings");
         }
