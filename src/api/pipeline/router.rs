@@ -26,7 +26,7 @@ use crate::telemetry::metrics::{RpcKind, Rpcs};
 use super::answer::{Answer, MultiplexFuture};
 use super::diversion::{Destination, Diversion};
 use super::failover::{Client, Failover, Retry};
-use super::forwarding::{ForwardedCall, Forwarder, RealClient, Upstream};
+use super::forwarding::{ForwardedCall, Forwarder, RealClient, Shown, Upstream};
 use super::methods::{AUDITED, LEARNER, METHODS, Method, OWN, WATCH};
 use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
@@ -238,7 +238,7 @@ impl Shared {
                 connection: connection.clone().unwrap_or_default(),
                 uses_json,
                 requires_authentication: self.context.server.handle().requires_authentication(),
-                shown: self.forwarder.as_ref().map_or_default(|it| it.shown.clone()),
+                shown: self.shown(),
             },
             stopping: self.context.server.health().stopping(),
             serve_again: Box::new(move |request| self.defer(head, request, connection)),
@@ -276,8 +276,14 @@ impl Shared {
             fails_over: retry != Retry::Never,
         };
         let destination = diversion.destination().await;
-        if must_catch_up && matches!(destination, Destination::Here) {
-            self.context.server.handle().read_index().await.map_err(to_status)?;
+        if matches!(destination, Destination::Here) {
+            let (shown, handle) = (self.shown(), self.context.server.handle());
+            if must_catch_up {
+                shown.catch_up(handle).await.map_err(to_status)?;
+            } else if needs == Needs::Quorum && shown.is_ahead() {
+                // A member that has served this call must answer reads without a quorum afterwards.
+                shown.catch_up(handle).await.ok();
+            }
         }
         let reason = to_status(match destination {
             Destination::Here if head.accept(connection) => return Ok(None),
@@ -303,6 +309,10 @@ impl Shared {
     fn may_go_back(&self, connection: Option<&ClientConnection>) -> bool {
         connection.and_then(ClientConnection::forwarded).is_some()
             || self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shown.is_ahead())
+    }
+
+    fn shown(&self) -> Shown {
+        self.forwarder.as_ref().map_or_default(|forwarder| forwarder.shown.clone())
     }
 
     fn audits(&self, method: &Method) -> bool {

@@ -40,7 +40,7 @@ impl Shown {
     }
 
     /// Waits until the store has reached all answers so far.
-    async fn catch_up(&self, handle: &Handle) -> Result<(), RequestError> {
+    pub(in super::super) async fn catch_up(&self, handle: &Handle) -> Result<(), RequestError> {
         let answers = self.0.answers.load(Ordering::SeqCst);
         handle.read_index().await?;
         self.0.reached.fetch_max(answers, Ordering::SeqCst);
