@@ -114,7 +114,10 @@ pub fn old_machines_of_a_move_stop_themselves_and_nobody_else() -> Result<(), Fa
         }
         world.expose(&old, &live)?;
         let fences = old.map(|at| world.fence(at));
-        ensure(fences == [Some(FenceReason::Cloned); 2], &format!("the fences are {fences:?}"))?;
+        // An old machine may hear the live leader before it learns of its original.
+        let stops = [FenceReason::Cloned, FenceReason::Contradicted].map(Some);
+        let are_stopped = fences.iter().all(|fence| stops.contains(fence));
+        ensure(are_stopped, &format!("the fences are {fences:?}"))?;
         world.settle(&live)
     })
 }
