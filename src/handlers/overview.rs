@@ -3,7 +3,6 @@
 //!
 //! Other members are polled often while there are subscribers, and less often otherwise. A dead
 //! member's last events and values are thus available even if the console is opened only later.
-//!
 //! Members are polled concurrently, with at most one call in flight each. A member is shown as
 //! silent after [`REPORT_TIMEOUT`], unless it is still reachable and only its link is slow.
 
