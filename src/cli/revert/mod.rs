@@ -5,12 +5,14 @@
 //! 3. `decision` says whether that may become etcd's data. Nothing is written up to here.
 //! 4. `install` stages etcd's files, reads them back, and moves them into place.
 //!
-//! No member contacts another. Each keeps its term, its vote and its log, so etcd's own election
-//! finds the member with every acknowledged write.
+//! No member needs another. Each keeps its term, its vote and its log, so etcd's own election finds
+//! the member with every acknowledged write. Only a revert that takes its revision from the clock
+//! looks at the `other_members`.
 
 mod bitnami;
 pub mod decision;
 mod install;
+mod other_members;
 mod read_only;
 mod repeat;
 mod settings;
@@ -221,6 +223,9 @@ fn write(
     earlier: Option<Earlier<'_>>,
 ) -> Result<Outcome, Error> {
     install::check(config, directory)?;
+    if source.has_clock_revision {
+        other_members::check_without_data(&source.directory.cluster, source.directory.member_id)?;
+    }
     let (footprint, kept) = install::install(config, directory, &mut source, earlier)?;
     let mut notes =
         vec![required_flags_note(config, source.directory.cluster.is_https, source.address())];

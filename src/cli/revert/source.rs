@@ -44,6 +44,8 @@ pub(super) struct SourceDirectory {
     pub(super) machine: Machine,
     /// Notes to print for the operator.
     pub(super) notes: Vec<String>,
+    /// Whether the revision comes from this machine's clock, so that no other revert has the same.
+    pub(super) has_clock_revision: bool,
     /// The data directory's lock, which keeps the member from starting during the revert.
     _lock: Option<File>,
 }
@@ -186,7 +188,14 @@ fn of_member(config: &Config, is_https: bool) -> Result<SourceDirectory, Error> 
         format!("the replica {:x} is left out, because etcd has no replicas", id.get())
     };
     let notes = restored.membership().replicas().map(left_out).collect();
-    Ok(SourceDirectory { directory, expected, machine, notes, _lock: lock })
+    Ok(SourceDirectory {
+        directory,
+        expected,
+        machine,
+        notes,
+        has_clock_revision: false,
+        _lock: lock,
+    })
 }
 
 /// Reads the data to revert from the backup at `path`. Refuses if the member's directory, or one
@@ -244,26 +253,34 @@ fn of_backup(
         }
         notes.clear();
     }
-    let only = |is_own: &dyn Fn(&Peer) -> bool| {
-        let found: Vec<_> = cluster.peers.iter().filter(|peer| is_own(peer)).collect();
-        (found.len() == 1).then(|| found[0].id)
-    };
-    let member_id = only(&|peer| peer.address == config.peer_advertise.as_str())
-        .or_else(|| only(&|peer| peer.name == config.node_name));
-    let Some(member_id) = member_id else {
-        let members = cluster.peers.iter().map(|peer| format!("{}={}", peer.name, peer.address));
-        return Err(unusable(&format!(
-            "no member in the backup has this name or peer URL. The backup's members are {}",
-            members.collect::<Vec<_>>().join(",")
-        )));
-    };
+    let member_id = own_id(config, &cluster).map_err(|why| unusable(&why))?;
     check_owner(config, &cluster, member_id)?;
     let saved_at = Position { term: term.max(1), index: index.max(1) };
+    let saved_revision = store.revision();
     let (machine, mut directory) =
         bumped(config, cluster, member_id, Machine::restore(store, index), saved_at, &mut notes)?;
     let expected = (machine.store().revision(), machine.store().live_keys() as u64);
     directory.term = saved_at.term.saturating_add(TERM_GAP);
-    Ok(SourceDirectory { directory, expected, machine, notes, _lock: own_lock })
+    let has_clock_revision =
+        config.restore_bump_is_auto && machine.store().revision() != saved_revision;
+    Ok(SourceDirectory { directory, expected, machine, notes, has_clock_revision, _lock: own_lock })
+}
+
+/// Finds this member among those of a backup, by its peer address or else by its name.
+fn own_id(config: &Config, cluster: &Cluster) -> Result<u64, String> {
+    let only = |is_own: &dyn Fn(&Peer) -> bool| {
+        let found: Vec<_> = cluster.peers.iter().filter(|peer| is_own(peer)).collect();
+        (found.len() == 1).then(|| found[0].id)
+    };
+    let found = only(&|peer| peer.address == config.peer_advertise.as_str())
+        .or_else(|| only(&|peer| peer.name == config.node_name));
+    found.ok_or_else(|| {
+        let members = cluster.peers.iter().map(|peer| format!("{}={}", peer.name, peer.address));
+        format!(
+            "no member in the backup has this name or peer URL. The backup's members are {}",
+            members.collect::<Vec<_>>().join(",")
+        )
+    })
 }
 
 /// Raises the revision of a backup that was saved at the log position `saved_at`, as

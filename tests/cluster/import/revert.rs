@@ -280,6 +280,44 @@ async fn revert_to_etcd_omits_the_replica_of_a_cluster_configured_by_raft_variab
     assert_eq!(added.await.get_ref().members.len(), 4);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn first_voter_is_reverted_from_a_backup_only_while_the_others_wait_for_their_data() {
+    let mut deployment = Deployment::of_hosts(3, &[]);
+    deployment.start_migrated().await;
+    let of_backup = format!("--revert={}", save(&deployment.hosts[0], "backup.db"));
+    let listed = deployment.hosts[0]
+        .client()
+        .members()
+        .member_list(<pb::MemberListRequest>::default())
+        .await;
+    let members = listed.expect("a list").into_inner().members;
+    let first_name = &members.iter().min_by_key(|member| member.id).expect("a member").name;
+    deployment.stop(Signal::KILL).await;
+    deployment.hosts.sort_by_key(|host| host.name != *first_name);
+    let lose_disk = |host: &Host| {
+        fs::remove_dir_all(&host.data_dir).expect("removed");
+        fs::create_dir(&host.data_dir).expect("created");
+    };
+
+    let [first, others @ ..] = &mut deployment.hosts[..] else { panic!("three") };
+    for host in others {
+        lose_disk(host);
+        assert_reverted(host, &of_backup);
+        host.start_etcd();
+        host.logged("serving peer traffic").await;
+    }
+    lose_disk(first);
+    assert_reverted(first, &of_backup);
+    first.start_etcd();
+    deployment.healthy().await;
+
+    let first = &mut deployment.hosts[0];
+    first.stop(Signal::KILL).await;
+    lose_disk(first);
+    assert_refused(first, &of_backup, "etcd already has this cluster's data");
+}
+
 async fn assert_is_root(host: &Host, name: &str) {
     let user = User::login(host, name).await;
     let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..<_>::default() };

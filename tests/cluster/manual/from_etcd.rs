@@ -98,6 +98,18 @@ async fn migration_examples_in_the_manual_run_successfully() {
     restored.member(1).logged("ready to serve").await;
     let restored_revision = restored.status_page(1).await["revision"].as_i64().expect("a number");
     assert!(lost_revision < revision && revision < restored_revision, "{revision}");
+
+    // With TLS, the first voter cannot ask the others whether they have data.
+    let revert = format!("--revert={}", backup.trim());
+    let again = hosts.iter_mut().map(|host| {
+        host.data_dir = shell.root.path().join(format!("new-disk-{}", host.name));
+        std::fs::create_dir(&host.data_dir).expect("a new disk");
+        host.run(&revert)
+    });
+    let refusals: Vec<_> = again.filter(|(code, _)| *code != 0).collect();
+    let is_refused =
+        matches!(&refusals[..], [(78, report)] if report.contains("a process runs at"));
+    assert!(is_refused, "{refusals:?}");
 }
 
 /// Writes `value`, and returns the revision of that write.
