@@ -137,6 +137,19 @@ async fn serializable_reads_at_one_member_never_go_back() {
     assert!(eventually("a read without a quorum", read).await >= written);
 }
 
+/// The voter may lag behind the member that forwards to it, and only its leader can tell.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_answers_a_forwarded_serializable_read_only_after_asking_its_leader() {
+    let mut cluster = forwarding(linked()).await;
+    let (direct, forwarded) = (cluster.new_client(2), cluster.new_client(3));
+    direct.get("key").await.expect("member 2 has caught up");
+    forwarded.get_local("key").await.expect("a forwarded read");
+    cluster.net().set_way(2, 1, Way::Silent);
+    direct.get_local("key").await.expect("a read from the voter's own copy");
+    let answer = tokio::time::timeout(Duration::from_secs(1), forwarded.get_local("key")).await;
+    assert!(!matches!(answer, Ok(Ok(_))), "{answer:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_call_that_blocks_the_tunnel_does_not_block_later_calls() {
     let mut cluster = forwarding(linked()).await;
