@@ -141,6 +141,20 @@ impl World {
         if is_admitted { Ok(()) } else { Err(Why::NotAtAddress) }
     }
 
+    /// Whether the only voter of `config` refuses growth. A replica at host `via` has that voter's
+    /// last report, and adds no member while it cannot reach the voter.
+    fn refuses_second_voter(&self, via: usize, config: &Configuration) -> bool {
+        let Some(voter) = config.voters.first().filter(|_| config.voters.len() == 1) else {
+            return false;
+        };
+        let host = if self.process(via).settings.id == *voter {
+            Some(via)
+        } else {
+            self.members_at(via).get(voter).and_then(|address| self.reach(via, address))
+        };
+        !self.grows_unguarded && host.is_none_or(|at| refuses_growth(&self.process(at).role.config))
+    }
+
     /// Handles a join request by the rules of `handlers::Membership`. If a membership change is
     /// needed, this proposes it and returns `NotNow`; a retry succeeds once the change is applied.
     pub(super) fn admit(
@@ -186,11 +200,7 @@ impl World {
                 if let Some((holder, _)) = holder {
                     return Err(Why::AddressInUse(*holder));
                 }
-                // A real member lets a replica in. Here the replica only joins a little later.
-                if config.members().len() == 1
-                    && !self.grows_unguarded
-                    && refuses_growth(&self.process(via).role.config)
-                {
+                if !is_replica && self.refuses_second_voter(via, &config) {
                     return Err(Why::FounderFormsAlone);
                 }
                 let replaces =
