@@ -6,8 +6,8 @@
 //! 4. `install` stages etcd's files, reads them back, and moves them into place.
 //!
 //! No member needs another. Each keeps its term, its vote and its log, so etcd's own election finds
-//! the member with every acknowledged write. Only a revert that takes its revision from the clock
-//! looks at the `other_members`.
+//! the member with every acknowledged write. Only a revert from a backup looks at the
+//! `other_members`.
 
 mod bitnami;
 pub mod decision;
@@ -223,8 +223,8 @@ fn write(
     earlier: Option<Earlier<'_>>,
 ) -> Result<Outcome, Error> {
     install::check(config, directory)?;
-    if source.has_clock_revision {
-        other_members::check_without_data(&source.directory.cluster, source.directory.member_id)?;
+    if let Some(bump) = source.bump {
+        other_members::check(&source.directory.cluster, source.directory.member_id, bump)?;
     }
     let (footprint, kept) = install::install(config, directory, &mut source, earlier)?;
     let mut notes =

@@ -37,6 +37,15 @@ const REMEDY: &str = "Start raft-node on the members that are not reverted, writ
 /// or its own log could look up to date while serving different data.
 const TERM_GAP: u64 = 1_000_000;
 
+/// How a revert from a backup gets its revision.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Bump {
+    /// From this machine's clock, so that no other revert has the same.
+    ByClock,
+    /// From the operator's number, or from the first voter.
+    Repeatable,
+}
+
 pub(super) struct SourceDirectory {
     pub(super) directory: NewDirectory,
     /// The revision and the number of keys that etcd's new database must have when it is read back.
@@ -44,8 +53,8 @@ pub(super) struct SourceDirectory {
     pub(super) machine: Machine,
     /// Notes to print for the operator.
     pub(super) notes: Vec<String>,
-    /// Whether the revision comes from this machine's clock, so that no other revert has the same.
-    pub(super) has_clock_revision: bool,
+    /// `None` if the data come from the member's own log.
+    pub(super) bump: Option<Bump>,
     /// The data directory's lock, which keeps the member from starting during the revert.
     _lock: Option<File>,
 }
@@ -188,14 +197,7 @@ fn of_member(config: &Config, is_https: bool) -> Result<SourceDirectory, Error> 
         format!("the replica {:x} is left out, because etcd has no replicas", id.get())
     };
     let notes = restored.membership().replicas().map(left_out).collect();
-    Ok(SourceDirectory {
-        directory,
-        expected,
-        machine,
-        notes,
-        has_clock_revision: false,
-        _lock: lock,
-    })
+    Ok(SourceDirectory { directory, expected, machine, notes, bump: None, _lock: lock })
 }
 
 /// Reads the data to revert from the backup at `path`. Refuses if the member's directory, or one
@@ -261,9 +263,9 @@ fn of_backup(
         bumped(config, cluster, member_id, Machine::restore(store, index), saved_at, &mut notes)?;
     let expected = (machine.store().revision(), machine.store().live_keys() as u64);
     directory.term = saved_at.term.saturating_add(TERM_GAP);
-    let has_clock_revision =
-        config.restore_bump_is_auto && machine.store().revision() != saved_revision;
-    Ok(SourceDirectory { directory, expected, machine, notes, has_clock_revision, _lock: own_lock })
+    let is_by_clock = config.restore_bump_is_auto && machine.store().revision() != saved_revision;
+    let bump = Some(if is_by_clock { Bump::ByClock } else { Bump::Repeatable });
+    Ok(SourceDirectory { directory, expected, machine, notes, bump, _lock: own_lock })
 }
 
 /// Finds this member among those of a backup, by its peer address or else by its name.

@@ -282,7 +282,7 @@ async fn revert_to_etcd_omits_the_replica_of_a_cluster_configured_by_raft_variab
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn first_voter_is_reverted_from_a_backup_only_while_the_others_wait_for_their_data() {
+async fn members_are_reverted_from_a_backup_in_any_order_but_only_once() {
     let mut deployment = Deployment::of_hosts(3, &[]);
     deployment.start_migrated().await;
     let of_backup = format!("--revert={}", save(&deployment.hosts[0], "backup.db"));
@@ -300,22 +300,20 @@ async fn first_voter_is_reverted_from_a_backup_only_while_the_others_wait_for_th
         fs::create_dir(&host.data_dir).expect("created");
     };
 
-    let [first, others @ ..] = &mut deployment.hosts[..] else { panic!("three") };
-    for host in others {
+    for at in [1, 0, 2] {
+        let host = &mut deployment.hosts[at];
         lose_disk(host);
         assert_reverted(host, &of_backup);
         host.start_etcd();
-        host.logged("serving peer traffic").await;
+        if at == 1 { host.logged("serving peer traffic").await } else { host.healthy().await }
     }
-    lose_disk(first);
-    assert_reverted(first, &of_backup);
-    first.start_etcd();
     deployment.healthy().await;
 
-    let first = &mut deployment.hosts[0];
-    first.stop(Signal::KILL).await;
-    lose_disk(first);
-    assert_refused(first, &of_backup, "etcd already has this cluster's data");
+    for host in &mut deployment.hosts[..2] {
+        host.stop(Signal::KILL).await;
+        lose_disk(host);
+        assert_refused(host, &of_backup, "this member has already run");
+    }
 }
 
 async fn assert_is_root(host: &Host, name: &str) {
