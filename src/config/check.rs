@@ -10,6 +10,7 @@ use crate::net::address::HostPort;
 use super::addresses::{self, Endpoint, Listen};
 use super::member_name;
 use super::node::{self, Config};
+use super::recovery::BootstrapPolicy;
 use super::{
     AutoCompaction, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id, memory,
     pod, reachable, recovery, security, traces, value,
@@ -63,7 +64,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     let archiving = archive::read(reader);
     let archive_access = archive::access(reader);
     let traces = traces::read(reader);
-    let members = members(reader, identity.as_ref(), listen.as_ref());
+    let members = members(reader, identity.as_ref(), listen.as_ref(), bootstrap);
     let has_https = listen.as_ref().is_some_and(|listen| listen.has_tls);
     let security = security::read(reader, identity.as_ref().map(|identity| identity.id), has_https);
     let has_gateway = reader.get("RAFT_GATEWAY", value::switch);
@@ -232,6 +233,7 @@ fn members(
     reader: &mut Reader,
     identity: Option<&Identity>,
     listen: Option<&Listen>,
+    bootstrap: Option<BootstrapPolicy>,
 ) -> Option<Members> {
     let peers = reader.get("RAFT_PEERS", value::peers);
     let join = reader.get("RAFT_JOIN", value::join);
@@ -245,7 +247,10 @@ fn members(
     }
     let own_entry = peers.iter().flatten().find(|peer| peer.id == id).cloned();
     let joins = reader.is_set("RAFT_JOIN") && own_entry.is_none();
-    if reader.is_set("RAFT_JOIN") && !reader.is_set("RAFT_NODE_ID") {
+    // A new member needs an id of its own. But a first member keeps the default when it gets the
+    // two variables for growth.
+    let may_be_founder = bootstrap == Some(BootstrapPolicy::Never) && peers.is_none();
+    if reader.is_set("RAFT_JOIN") && !reader.is_set("RAFT_NODE_ID") && !may_be_founder {
         reader
             .fault("RAFT_NODE_ID", "an id that no member of the cluster in RAFT_JOIN has ever had");
     }

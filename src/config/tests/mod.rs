@@ -387,6 +387,8 @@ fn config_of_a_joining_node_requires_a_node_id_and_a_peer_address() {
     assert_eq!((joins.peers.len(), joins.replaces.map(NonZeroU64::get)), (0, Some(1)));
     fault(&[JOIN], "RAFT_NODE_ID");
     fault(&[JOIN, THREE], "RAFT_NODE_ID");
+    let founder = config(&[JOIN, ("RAFT_BOOTSTRAP", "never")]);
+    assert_eq!((founder.node_id, founder.data_dir), (config(&[]).node_id, config(&[]).data_dir));
     fault(&[JOIN, ID, ("RAFT_REPLACES", "4")], "RAFT_REPLACES");
     fault(&[JOIN, ID, ("RAFT_PEER_LISTEN", "0.0.0.0:5001")], "RAFT_PEER_ADVERTISE");
     for wrong in ["node1", ",", "unix://node1:5001", "1=node1:5001"] {
