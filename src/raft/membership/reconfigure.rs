@@ -77,7 +77,12 @@ impl RaftNode {
         let only_publishes = changes.iter().all(Change::only_publishes);
         let present =
             if only_publishes { self.membership.current().clone() } else { self.with_addresses() };
-        let target = Configuration { request, ..present.changed(changes)? };
+        let wanted = match present.changed(changes) {
+            // Store an address that only the settings have, or the log would not show the move.
+            Err(ChangeError::NoChange) if present != *self.membership.current() => present.clone(),
+            outcome => outcome?,
+        };
+        let target = Configuration { request, ..wanted };
         self.check_feasible(&present, &target)?;
         let next = present.towards(target);
         mark(if next.is_joint() { Mark::JointEntered } else { Mark::LearnerChanged });
