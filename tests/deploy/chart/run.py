@@ -370,6 +370,24 @@ def late_password_turns_authentication_on(space: Namespace) -> None:
     space.helm_test()
 
 
+def changed_password_retires_the_old_peer_secret(space: Namespace) -> None:
+    def secrets() -> list[str]:
+        return [(space.volume(ordinal) / "peer-secret").read_text() for ordinal in range(2)]
+
+    space.login = "--user=root:old"
+    space.helm("install", "--set=auth.rootPassword=old,replicas=2")
+    space.begin(2)
+    retired = secrets()[0]
+    space.etcdctl("user passwd root --interactive=false", "new", repeated="authentication failed")
+    space.login = "--user=root:new"
+    space.helm("upgrade", "--set=auth.rootPassword=new,replicas=2")
+    space.kubectl(f"rollout restart statefulset {space.name}")
+    space.has(2)
+    until("the old secret to go", lambda: all(retired not in text for text in secrets()))
+    space.helm("upgrade", "--set=auth.rootPassword=new,replicas=3")
+    space.has(3)
+
+
 def commands_work_in_pods_with_tls(space: Namespace) -> None:
     folder = certificates(space) / "certificates"
     for port in ("client", "peer"):
@@ -563,6 +581,7 @@ TESTS = [
     reinstallation_continues_with_all_claims,
     too_few_replicas_wait_for_kept_claims,
     late_password_turns_authentication_on,
+    changed_password_retires_the_old_peer_secret,
     pods_that_helm_does_not_know_join_no_cluster,
     manifests_grow_only_with_the_documented_patch,
     release_with_bitnami_enabled_continues_on_its_claims,
