@@ -409,6 +409,7 @@ instruments! {
         FounderGrows = "a cluster grows from a member that could form a new cluster alone",
         DeliveryIgnored = "a leader resigns while a large entry or a snapshot crosses a thin link",
         CopyHeard = "a copy is heard as a member while the original answers at its address",
+        OldAddressHeard = "the old machine of a move is heard while the new machine is down",
         OutdatedPeerHeeded = "a moved member stops for a peer that finds its old machine",
     }
 }

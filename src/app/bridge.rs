@@ -178,6 +178,7 @@ impl PeerSender for TransportOutbox {
         self.forget_removed(&table);
         self.transport.disconnect(&replaced);
         self.transport.set_removed(table.removed);
+        self.transport.set_address_list(table.address_list);
         self.transport.update_peers(table.peers);
     }
 }

@@ -220,6 +220,7 @@ fn transport_config(
     let mut settings = transport::Config::new(cluster_id, identity.node_id());
     let Attributes { name, client_addr } = network.attributes.clone();
     settings.introduction = transport::Introduction { name, client_addr };
+    settings.address = config.peer_advertise.to_string();
     settings.directory_id = network.directories.own().0;
     settings.left_clusters.clone_from(&network.left);
     settings.id_without_data = identity.plain_cluster_id;

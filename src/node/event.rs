@@ -8,6 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::kv::{LeaseChange, LeaseId};
+use crate::raft::address_list::AddressList;
 use crate::raft::{
     Change, Configuration, Entry, EntryId, Index, Message, NodeId, Notice, Persist, PersistSeq,
     SnapshotMeta, SoftState, Term,
@@ -193,6 +194,8 @@ pub struct PeerTable {
     pub peers: BTreeMap<NodeId, String>,
     /// Removed members that are no longer dialled. Their connections are refused.
     pub removed: BTreeSet<NodeId>,
+    /// The committed addresses, by which the transport knows the old machine of a move.
+    pub address_list: AddressList,
 }
 
 /// An output of [`Engine`](super::Engine).

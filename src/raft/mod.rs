@@ -125,6 +125,7 @@ mod log;
 mod membership;
 mod role;
 
+pub mod address_list;
 pub mod peer_claim;
 mod quorum;
 mod rng;

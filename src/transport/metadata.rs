@@ -8,6 +8,7 @@
 //! | `raft-address-token` | calls | see `net::address_token` |
 //! | `raft-address-token-hash` | responses | see `net::address_token` |
 //! | `raft-unreached` | calls | no peer has dialled the sender yet |
+//! | `raft-residence` | calls | the sender's [`Residence`], as `INDEX ADDRESS` |
 //! | `raft-secret` | calls | the secret of the cluster, if there is one |
 //! | `raft-rejected` | permanent refusals | the reason |
 //!
@@ -24,7 +25,8 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
 use crate::proto::{DIRECTORY_ID_KEY as DIRECTORY_ID, VACANT_KEY};
-use crate::raft::types::{DirectoryId, NodeId};
+use crate::raft::address_list::Residence;
+use crate::raft::types::{DirectoryId, Index, NodeId};
 
 use super::occupancy::Answer;
 use super::{AddressToken, Config, TokenHash};
@@ -34,6 +36,7 @@ pub(crate) use crate::raft::peer_claim::PeerRejection;
 const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
 const MET_DIRECTORY_IDS: &str = "raft-met-instances";
 const REJECTED: &str = "raft-rejected";
+const RESIDENCE: &str = "raft-residence";
 const UNREACHED: &str = "raft-unreached";
 
 /// The maximum number of other members' directory ids in a call.
@@ -92,6 +95,17 @@ pub(crate) fn add_unreached(metadata: &mut MetadataMap) {
 /// Whether the sender of a call says that no peer has dialled it yet.
 pub(crate) fn is_unreached(metadata: &MetadataMap) -> bool {
     metadata.contains_key(UNREACHED)
+}
+
+pub(super) fn add_residence(metadata: &mut MetadataMap, Residence { index, address }: &Residence) {
+    if let Ok(value) = format!("{} {address}", index.0).try_into() {
+        metadata.insert(RESIDENCE, value);
+    }
+}
+
+pub(super) fn residence(metadata: &MetadataMap) -> Option<Residence> {
+    let (index, address) = metadata.get(RESIDENCE)?.to_str().ok()?.split_once(' ')?;
+    Some(Residence { index: Index(index.parse().ok()?), address: address.to_owned() })
 }
 
 /// The process that has made a call, by the hash of its address token.

@@ -107,9 +107,11 @@ use tracing::info;
 use crate::net::dial::Dialer;
 use crate::net::listener::PEER_PING_INTERVAL;
 use crate::net::tunnel::Tunnel;
+use crate::os::sync::RwLockExt;
 use crate::proto::raft::LeaseQuestion;
 use crate::proto::raft::raft_server::RaftServer;
 use crate::proto::raft::tunnel_server::TunnelServer;
+use crate::raft::address_list::AddressList;
 use crate::raft::message::{Body, Message};
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, EntryId, Index, NodeId, SnapshotMeta, Term};
@@ -305,6 +307,8 @@ pub(crate) struct Config {
     pub(crate) id_without_data: u64,
     /// The id of this member.
     pub(crate) me: NodeId,
+    /// The peer address that this member advertises.
+    pub(crate) address: String,
     /// The id of this member's data directory. Zero means that there is none, and is not sent.
     pub(crate) directory_id: u64,
     /// The token by which this member proves, on first contact, that it owns its peer address.
@@ -356,6 +360,7 @@ impl Config {
             left_clusters: Vec::new(),
             id_without_data: cluster,
             me,
+            address: String::new(),
             directory_id: 0,
             address_token: AddressToken::new(rand::random()),
             introduction: Introduction::default(),
@@ -512,6 +517,11 @@ impl Transport {
                 }
             }
         });
+    }
+
+    /// Sets the committed addresses, by which old machines of moved members are refused.
+    pub(crate) fn set_address_list(&self, list: AddressList) {
+        *self.peers.address_list.write_locked() = list;
     }
 
     /// Sets the members that were permanently removed. Their calls are rejected with

@@ -69,7 +69,7 @@ impl<P> Default for Occupancy<P> {
 
 impl<P: Copy + Eq> Occupancy<P> {
     /// Whether `process` was the last one to be found at the address.
-    pub(super) fn is_occupant(&self, process: P) -> bool {
+    pub fn is_occupant(&self, process: P) -> bool {
         self.occupant == Some(process)
     }
 

@@ -25,6 +25,7 @@ use super::{Config, decode, encode, metadata};
 use crate::net::guesses::Guesses;
 use crate::os::sync::RwLockExt;
 use crate::proto::raft as wire;
+use crate::raft::address_list::AddressList;
 use crate::raft::message::Message;
 use crate::raft::types::{DirectoryId, NodeId};
 
@@ -45,6 +46,7 @@ pub(crate) struct Peers {
     pub(super) guesses: Guesses,
     /// Limits incoming snapshots to one at a time.
     pub(crate) receiving: Semaphore,
+    pub(super) address_list: RwLock<AddressList>,
     by_id: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Members that were removed for good.
     removed: RwLock<BTreeSet<NodeId>>,
@@ -62,6 +64,7 @@ impl Peers {
             log: Log::new(),
             guesses: Guesses::new(Instant::now()),
             receiving: Semaphore::new(1),
+            address_list: RwLock::default(),
             by_id: RwLock::default(),
             removed: RwLock::default(),
             is_reached: AtomicBool::new(false),
@@ -117,6 +120,10 @@ impl Peers {
         let mut request = metadata::signed(message, &self.config);
         if !self.is_reached.load(Ordering::Relaxed) {
             metadata::add_unreached(request.metadata_mut());
+        }
+        let Config { me, address, .. } = &self.config;
+        if let Some(residence) = self.address_list.read_locked().residence(*me, address) {
+            metadata::add_residence(request.metadata_mut(), &residence);
         }
         request
     }

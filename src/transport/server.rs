@@ -17,7 +17,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::warn;
 
 use crate::net::tls::{MemberStream, PeerConnection};
-use crate::os::sync::MutexExt;
+use crate::os::sync::{MutexExt, RwLockExt};
 use crate::proto::raft as wire;
 use crate::proto::raft::raft_server::Raft;
 use crate::raft::message::Message;
@@ -88,12 +88,23 @@ impl<I: Inbox, S> Service<I, S> {
             Err(error) => return Err(refused(error)),
         }
         match peer.hearing(process, self.peers.now_us()) {
+            Hearing::Heard if self.is_old_machine(metadata, &peer, process) => {
+                return Err(self.answering(refused(decode::Error::OldMachine { from })));
+            }
             Hearing::Heard => {}
             Hearing::Unverified => return Err(self.not_met(&peer)),
             Hearing::Copy => return Err(self.answering(refused(decode::Error::Copy { from, me }))),
         }
         let decoder = Decoder { cluster: self.peers.config.cluster, me, peer: from };
         Ok(Caller { peer, process, decoder })
+    }
+
+    /// Whether the caller runs at an address that `peer` has left. A process that was found at the
+    /// listed address never does, whatever name it advertises.
+    fn is_old_machine(&self, metadata: &MetadataMap, peer: &Peer, process: TokenHash) -> bool {
+        let has_left = |caller| self.peers.address_list.read_locked().has_left(peer.id, &caller);
+        metadata::residence(metadata).is_some_and(has_left)
+            && !peer.occupancy.locked().is_occupant(process)
     }
 
     /// Checks the identity that the caller claims. Without credentials or an address token, the

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::client::reply::{Replies, Reply};
+use crate::raft::address_list::AddressList;
 use crate::raft::{Change, Configuration, NodeId, SnapshotMeta};
 
 use super::super::error::RequestError;
@@ -152,7 +153,9 @@ impl<T: Replies> Engine<T> {
         for id in peers.keys().filter(|id| !work.table.peers.contains_key(id)) {
             self.raft.peer_reached(*id, None);
         }
-        let table = PeerTable { configuration, peers, removed };
+        let index = self.raft.membership_index().min(self.raft.committed());
+        let address_list = AddressList { index, addresses: committed.addresses };
+        let table = PeerTable { configuration, peers, removed, address_list };
         if table != work.table {
             work.table = table.clone();
             self.effects.push(Effect::Peers(table));

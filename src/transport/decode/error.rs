@@ -78,6 +78,16 @@ pub enum Error {
         /// This member.
         me: NodeId,
     },
+    /// The sender has a member's data directory, and runs at an address which that member has left.
+    #[error(
+        "the caller runs at an old address of node {from}, which has moved. Stop the old machine. \
+         If the member is to run there, set that address with `etcdctl member update` (\"Change \
+         addresses\" in docs/membership.md)"
+    )]
+    OldMachine {
+        /// The id that the sender claims.
+        from: NodeId,
+    },
     /// The sender calls for the first time, and this member has no space on its disk to record its
     /// data directory.
     #[error("node {me} has no disk space to record the data directory of node {from}")]
@@ -188,9 +198,10 @@ impl From<Error> for Status {
             | Error::NotMember { .. }
             | Error::Impostor { .. }
             | Error::Certificate(_) => Self::permission_denied(text),
-            Error::NotMet { .. } | Error::Copy { .. } | Error::DirectoryUnrecorded { .. } => {
-                Self::unavailable(text)
-            }
+            Error::NotMet { .. }
+            | Error::Copy { .. }
+            | Error::OldMachine { .. }
+            | Error::DirectoryUnrecorded { .. } => Self::unavailable(text),
             Error::Misaddressed { .. } => Self::failed_precondition(text),
             Error::Missing(_)
             | Error::OutOfBounds { .. }

@@ -201,6 +201,24 @@ fn process_at_another_address_is_heard_until_the_listed_address_answers() {
     until("its streams have ended", || !moved.transport.connected(node(1)));
 }
 
+/// Member 1 lists member 2 at an address at which nothing answers.
+#[test]
+fn caller_is_refused_only_if_it_runs_at_an_address_that_its_member_has_left() {
+    let list = |index, address: &str| AddressList {
+        index: Index(index),
+        addresses: [(node(2), address.to_owned())].into(),
+    };
+    let (mut node1, _) = survivor();
+    node1.transport.set_address_list(list(7, "new:1"));
+    let settings = Config { address: "old:1".to_owned(), ..config(2) };
+    let peers = [(node(1), node1.addr.to_string())];
+    let caller = Member::start_with(settings, listeners(1).remove(0), &peers, Store::default());
+    until("member 1 has refused the caller", || node1.transport.counters().refused > 0);
+    assert!(!caller.transport.connected(node(1)));
+    caller.transport.set_address_list(list(8, "old:1"));
+    caller.send_until_received(&mut node1, &beat(1));
+}
+
 /// An operator runs `etcdctl member update` before the move, and the new machine is still off.
 #[test]
 fn running_member_is_heard_after_its_listed_address_has_changed() {

@@ -101,6 +101,7 @@ const TRIALS: &[(Mutant, Trial)] = &[
     ),
     (Mutant::CallerHeeded, witnesses::no_report_of_a_caller_stops_a_member_with_data),
     (Mutant::CopyHeard, moves::old_machines_of_a_move_stop_themselves_and_nobody_else),
+    (Mutant::OldAddressHeard, moves::old_machines_are_refused_while_the_moved_members_are_down),
     (Mutant::OutdatedPeerHeeded, moves::peer_that_has_missed_a_move_stops_no_moved_member),
     (Mutant::DrillJoins, witnesses::restore_drill_with_a_joiners_settings_stays_out_of_the_cluster),
     (Mutant::FamilyIgnored, outsiders::old_member_serves_no_data_after_a_restore_with_a_new_token),

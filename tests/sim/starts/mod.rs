@@ -127,6 +127,7 @@ const SHORT: &[NamedTest] = &trials![
     witnesses::clusters_that_only_get_calls_from_their_rival_go_on_and_report_it,
     witnesses::restore_drill_with_a_joiners_settings_stays_out_of_the_cluster,
     moves::old_machines_of_a_move_stop_themselves_and_nobody_else,
+    moves::old_machines_are_refused_while_the_moved_members_are_down,
     moves::member_at_an_unlisted_address_is_heard_while_its_old_machine_is_off,
     moves::peer_that_has_missed_a_move_stops_no_moved_member,
     meetings::members_stop_as_the_table_in_the_manual_says,

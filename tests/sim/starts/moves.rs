@@ -61,7 +61,7 @@ impl World {
                 live.iter().all(|at| {
                     let view = world.hosts[*at].process.as_ref().map(|it| it.engine.view(LATEST));
                     view.is_some_and(|view| {
-                        view.committed_config.addresses.get(&id).is_none_or(|it| *it == address)
+                        view.committed_config.addresses.get(&id) == Some(&address)
                     })
                 })
             })?;
@@ -118,6 +118,33 @@ pub fn old_machines_of_a_move_stop_themselves_and_nobody_else() -> Result<(), Fa
         let stops = [FenceReason::Cloned, FenceReason::Contradicted].map(Some);
         let are_stopped = fences.iter().all(|fence| stops.contains(fence));
         ensure(are_stopped, &format!("the fences are {fences:?}"))?;
+        world.settle(&live)
+    })
+}
+
+/// After a power cut, the old machines and member 3 boot before the new machines.
+pub fn old_machines_are_refused_while_the_moved_members_are_down() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, live) = (World::formed(seed, 3)?, [0, 1, 2]);
+        if seed % 2 == 0 {
+            world.store_addresses()?;
+        }
+        let old = [0, 1].map(|at| world.move_machine(at));
+        world.finish_move(&[0, 1], &live)?;
+        world.ledger.is_enabled = true;
+        world.ledger.may_diverge = true;
+        world.settle(&live)?;
+        for at in live {
+            world.kill(at);
+        }
+        world.boot_apart(&old, &live);
+        ensure(!world.writes(old[0]).is_empty(), "the old machines have taken no write")?;
+        world.start(2);
+        world.expose(&old, &[2])?;
+        world.start(0);
+        world.start(1);
+        world.expose(&old, &live)?;
+        ensure(old.iter().all(|at| world.fence(*at).is_some()), "an old machine goes on")?;
         world.settle(&live)
     })
 }

@@ -59,6 +59,8 @@ impl World {
         }
         let (directory, listens) =
             (self.process(at).directories.own(), self.hosts[at].listens.clone());
+        let Process { table, settings, .. } = self.process(at);
+        let residence = table.address_list.residence(own_id, &settings.address);
         let (now, target) = (self.now, self.process_mut(to));
         // The caller proves its id only if it listens at the address that the target has for that
         // id. The real handshake checks this by sending a token to that address.
@@ -77,7 +79,9 @@ impl World {
         if !is_member {
             occupancy.on_unlisted_call(process, now);
         }
-        if occupancy.on_call(process, now) != Hearing::Heard {
+        let has_left = residence.is_some_and(|it| target.table.address_list.has_left(own_id, &it));
+        let is_old_machine = has_left && !occupancy.is_occupant(process);
+        if occupancy.on_call(process, now) != Hearing::Heard || is_old_machine {
             return answer;
         }
         let caller = self.process_mut(at);

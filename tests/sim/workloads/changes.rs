@@ -497,7 +497,7 @@ impl Simulator {
     pub fn set_peer_table(&mut self, at: usize, table: PeerTable) {
         let contacts = &mut self.process(at).contacts;
         let before = std::mem::replace(&mut contacts.table, table).peers;
-        let PeerTable { peers: now, removed, configuration } = contacts.table.clone();
+        let PeerTable { peers: now, removed, configuration, .. } = contacts.table.clone();
         let named = configuration.directories;
         let replaced = self.process(at).directories.set_named(&named);
         for peer in replaced.into_iter().map(Self::place) {

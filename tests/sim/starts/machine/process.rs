@@ -123,7 +123,7 @@ impl Process {
         let history = restored.entries.iter().take_while(|entry| entry.id.index <= applied.index);
         let history = history.map(|entry| (entry.id.index, entry.clone())).collect();
         let engine = Engine::new(config, restored, latest_snapshot, 0).waiting();
-        Self {
+        let mut process = Self {
             survey: Survey::new(settings.clone(), &engine.view(LATEST)),
             occupancies: BTreeMap::new(),
             applicants: Applicants::default(),
@@ -145,7 +145,12 @@ impl Process {
             history,
             snapshots,
             wal,
+        };
+        // The transport gets its peer table before it accepts a call.
+        for effect in process.engine.flush() {
+            process.perform(effect, (now, 0), &mut Output::default());
         }
+        process
     }
 
     pub fn local(&self, probe: Index, now: u64) -> Local {

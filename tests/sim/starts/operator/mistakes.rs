@@ -83,7 +83,24 @@ impl Operator {
         }
         let old = Vec::from_iter(some.iter().map(|at| self.world.move_machine(*at)));
         self.world.finish_move(some, &live)?;
+        // Only the next write records on the disks that the last update is committed.
+        self.world.is_writing = true;
+        let written = self.world.writes(live[0]).len();
+        self.world.until("a write", |world| world.writes(live[0]).len() > written + 1)?;
+        self.world.run_ms(500);
+        let (moved, unmoved): (Vec<_>, Vec<_>) = live.iter().partition(|at| some.contains(at));
+        // In every second move, the new machines are down when the old ones boot.
+        let down = if self.world.now.is_multiple_of(2) { moved } else { Vec::new() };
+        for at in &down {
+            self.world.kill(*at);
+        }
         self.world.boot_apart(&old, &live);
+        if !down.is_empty() {
+            self.world.expose(&old, &unmoved)?;
+        }
+        for at in down {
+            self.world.start(at);
+        }
         self.world.expose(&old, &live)?;
         for at in old {
             self.retire(at);
