@@ -269,7 +269,11 @@ impl Simulator {
 
     /// Checks that the abandoned leases expire in time.
     pub fn leases_run_out(&mut self) {
-        let Some((_, process)) = self.up().next() else { return };
+        // A removed member may still run, with an old store.
+        let processes = self.up().map(|(_, process)| process);
+        let Some(process) = processes.max_by_key(|process| process.engine.applied()) else {
+            return;
+        };
         let machine = process.machine.read().expect("the lock is not poisoned");
         let leases: Vec<LeaseState> = machine.store().leases().collect();
         drop(machine);
