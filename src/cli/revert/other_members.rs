@@ -59,12 +59,12 @@ fn refusal(Peer { name, address, .. }: &Peer, found: Found, bump: Bump) -> Optio
             "etcd already has this cluster's data at the member {name} ({address}), and this \
              member would get other revisions. Do not revert it, but {REPLACE}"
         )),
-        (Found::Unknown, Bump::ByClock) => Some(format!(
+        (Found::Unknown, _) => Some(format!(
             "a process runs at the address of the member {name} ({address}). If that is etcd, and \
-             it has served clients since its revert, this member would get other revisions: do \
-             not revert it, but {REPLACE}. Otherwise stop the other members, and repeat the command"
+             it has served clients since its revert, do not revert this member, but {REPLACE}. \
+             Otherwise stop the other members, and repeat the command"
         )),
-        (Found::NoData, _) | (Found::Data | Found::Unknown, Bump::Repeatable) => None,
+        (Found::NoData, _) | (Found::Data, Bump::Repeatable) => None,
     }
 }
 
@@ -125,12 +125,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_revision_from_the_clock_needs_the_others_without_data() {
+    fn late_member_may_be_reverted_unless_it_takes_the_clock_or_may_have_run() {
         let peer = Peer { id: 2, name: "b".into(), address: "b:1".into(), is_learner: false };
         for (found, refuses_clock, refuses_repeatable) in [
             (Found::NoData, false, false),
             (Found::Data, true, false),
-            (Found::Unknown, true, false),
+            (Found::Unknown, true, true),
             (Found::EarlierRun, true, true),
         ] {
             let refuses =

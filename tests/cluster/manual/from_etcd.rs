@@ -99,17 +99,13 @@ async fn migration_examples_in_the_manual_run_successfully() {
     let restored_revision = restored.status_page(1).await["revision"].as_i64().expect("a number");
     assert!(lost_revision < revision && revision < restored_revision, "{revision}");
 
-    // With TLS, the first voter cannot ask the others whether they have data.
-    let revert = format!("--revert={}", backup.trim());
-    let again = hosts.iter_mut().map(|host| {
+    // With TLS, a member cannot ask the others whether it has run.
+    for host in &mut hosts {
         host.data_dir = shell.root.path().join(format!("new-disk-{}", host.name));
         std::fs::create_dir(&host.data_dir).expect("a new disk");
-        host.run(&revert)
-    });
-    let refusals: Vec<_> = again.filter(|(code, _)| *code != 0).collect();
-    let is_refused =
-        matches!(&refusals[..], [(78, report)] if report.contains("a process runs at"));
-    assert!(is_refused, "{refusals:?}");
+        let (code, report) = host.run(&format!("--revert={}", backup.trim()));
+        assert!(code == 78 && report.contains("a process runs at"), "{report}");
+    }
 }
 
 /// Writes `value`, and returns the revision of that write.
