@@ -372,7 +372,7 @@ def late_password_turns_authentication_on(space: Namespace) -> None:
 
 def changed_password_retires_the_old_peer_secret(space: Namespace) -> None:
     def secrets() -> list[str]:
-        return [(space.volume(ordinal) / "peer-secret").read_text() for ordinal in range(2)]
+        return [(space.volume(ordinal) / "peer-secret").read_text() for ordinal in (1, 2)]
 
     space.login = "--user=root:old"
     space.helm("install", "--set=auth.rootPassword=old,replicas=2")
