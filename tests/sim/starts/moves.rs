@@ -95,7 +95,8 @@ impl World {
     }
 }
 
-/// Member 3 restarts in every second run, and so has not found the new machines yet.
+/// The old machines run 0.7.0, so only the answers of the new machines give them away. Member 3
+/// restarts in every second run, and so has not found the new machines yet.
 pub fn old_machines_of_a_move_stop_themselves_and_nobody_else() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, live) = (World::formed(seed, 3)?, [0, 1, 2]);
@@ -106,6 +107,9 @@ pub fn old_machines_of_a_move_stop_themselves_and_nobody_else() -> Result<(), Fa
         world.finish_move(&[0, 1], &live)?;
         world.ledger.is_enabled = true;
         world.ledger.may_diverge = true;
+        for at in old {
+            world.hosts[at].states_address = false;
+        }
         world.boot_apart(&old, &live);
         ensure(!world.writes(old[0]).is_empty(), "the old machines have taken no write")?;
         if seed % 2 == 1 {

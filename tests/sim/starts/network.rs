@@ -61,6 +61,7 @@ impl World {
             (self.process(at).directories.own(), self.hosts[at].listens.clone());
         let Process { table, settings, .. } = self.process(at);
         let residence = table.address_list.residence(own_id, &settings.address);
+        let residence = residence.filter(|_| self.hosts[at].states_address);
         let (now, target) = (self.now, self.process_mut(to));
         // The caller proves its id only if it listens at the address that the target has for that
         // id. The real handshake checks this by sending a token to that address.

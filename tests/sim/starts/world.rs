@@ -60,6 +60,8 @@ pub struct Host {
     pub(super) is_new_to_etcd: bool,
     /// Whether the host runs on a copy of another host's volume, for a drill or by mistake.
     pub is_copy: bool,
+    /// Whether the host's calls state its address. Those of release 0.7.0 do not.
+    pub states_address: bool,
     /// Whether a call to the host's address hangs, as when its machine is off.
     pub drops_packets: bool,
     /// How far the host's clock is ahead.
@@ -194,6 +196,7 @@ impl World {
             runs_etcd: false,
             is_new_to_etcd: false,
             is_copy: false,
+            states_address: true,
             is_wanted: true,
             drops_packets: false,
             clock_lead: Duration::ZERO,

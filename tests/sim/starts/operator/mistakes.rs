@@ -89,8 +89,11 @@ impl Operator {
         self.world.until("a write", |world| world.writes(live[0]).len() > written + 1)?;
         self.world.run_ms(500);
         let (moved, unmoved): (Vec<_>, Vec<_>) = live.iter().partition(|at| some.contains(at));
-        // In every second move, the new machines are down when the old ones boot.
-        let down = if self.world.now.is_multiple_of(2) { moved } else { Vec::new() };
+        // Either the new machines are down when the old ones boot, or the old ones run 0.7.0.
+        let down = if self.world.rng.one_in(2) { moved } else { Vec::new() };
+        for at in &old {
+            self.world.hosts[*at].states_address = !down.is_empty();
+        }
         for at in &down {
             self.world.kill(*at);
         }

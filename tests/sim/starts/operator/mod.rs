@@ -105,6 +105,7 @@ pub fn following_the_advice_in_error_messages_recovers_one_cluster() -> Result<(
 pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Failed> {
     let mut survivors = Vec::new();
     for (mutant, expected) in [
+        (Mutant::OldAddressHeard, ": 15: "),
         (Mutant::RevertedCopyDisplaces, ": "),
         (Mutant::SuccessorUnheard, ": 2: "),
         (Mutant::RevisionsReused, ": 4: "),
@@ -125,7 +126,6 @@ pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Fai
         (Mutant::HangingCallsUnheard, ": 13: "),
         (Mutant::FastClockFollowed, "goes back"),
         (Mutant::CallerHeeded, ": 14: "),
-        (Mutant::CopyHeard, ": 15: "),
     ] {
         testpoints::set_mutant(Some(mutant));
         let found = (0..MUTANT_SEEDS)
