@@ -104,7 +104,10 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Tick { at, life });
         // Flush at once, so that the member knows its peers before any message arrives.
         self.act(at);
-        self.schedule_spare(at);
+        // The power can fail at the first write.
+        if self.lives(at, life) {
+            self.schedule_spare(at);
+        }
     }
 
     /// Handles a failed start. Damage is permanent, but an I/O error or a full disk is retried.
