@@ -203,8 +203,9 @@ impl Simulator {
         self.refuse(leader);
         let round_trip_us = 2 * (self.plan.links.latency_us + self.plan.links.jitter_us);
         let limit_us = 2 * self.plan.election_us() + 20 * round_trip_us + SERVICE_US;
-        let deadline_us = self.now_us + limit_us;
         for at in self.sound() {
+            // The members are asked in turn, so one's time must not count against the next.
+            let deadline_us = self.now_us + limit_us;
             for reads in [false, true] {
                 self.serves(at, reads, deadline_us);
             }
